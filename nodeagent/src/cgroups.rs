@@ -14,6 +14,7 @@
 //!
 //! Upstream: `pkg/kubelet/cm`.
 
+mod freezer;
 mod names;
 mod systemd;
 mod tree;
@@ -29,6 +30,7 @@ use tokio::sync::OnceCell;
 use crate::model::limits::Limits;
 use crate::model::resources::{self, Host, Qos};
 use crate::model::spec;
+pub use freezer::Freezer;
 use names::Names;
 use tree::Tree;
 
@@ -122,6 +124,15 @@ impl Cgroups {
     /// Returns the directory of a cgroup in the hierarchy of a controller, if it has one.
     pub fn directory(&self, controller: &str, path: &str) -> Option<PathBuf> {
         self.tree.directory(controller, path)
+    }
+
+    /// Returns the freezer of the pod with this uid, if the pod has a cgroup and the kernel has a freezer.
+    pub fn freezer(&self, uid: &str) -> Option<Freezer> {
+        let freezer = |class| {
+            let directory = self.tree.directory("freezer", &self.names.pod(class, uid))?;
+            Some(Freezer { directory, is_v2: self.host.is_v2 }).filter(|freezer| freezer.switch().0.exists())
+        };
+        Qos::ALL.into_iter().filter(|_| self.is_used()).find_map(freezer)
     }
 
     fn is_used(&self) -> bool {

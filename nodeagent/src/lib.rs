@@ -9,7 +9,7 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `pod`, [`server`], [`check`] | one worker for each pod, which plans, acts and reports the status; the kubelet's HTTPS API; test pods |
-//! | `node`, `statics`, `pressure`, `uninstall`, [`leftovers`] | the Node object, the pods that come from files, eviction, and the removal of a node |
+//! | `node`, `statics`, `pressure`, `orders`, `uninstall`, [`leftovers`] | the Node object, the pods that come from files, eviction, backups and moves of volumes, and the removal of a node |
 //! | `volumes`, `hardware`, `registration` | the volumes and devices of a container, and the registration of their drivers |
 //! | `shared` | the state that all workers share |
 //! | `container`, `probe`, [`logs`], `host` | the configuration, probes and logs of a container; facts about the host |
@@ -37,6 +37,7 @@ mod model;
 mod node;
 mod objects;
 mod options;
+mod orders;
 mod pause;
 mod plugins;
 mod pod;
@@ -163,6 +164,7 @@ pub async fn run_with(
 /// ends the agent, because their state is spread over many tasks; the caller then starts a new agent.
 async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>, stop: &CancellationToken) {
     let port = server.as_ref().map(server::Server::port);
+    let post_hooks = Box::pin(orders::recover(shared));
     let serving = async {
         if let Some(server) = server {
             server.run(Arc::clone(shared), pods.clone(), stop.clone()).await;
@@ -197,6 +199,7 @@ async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>,
     let device_plugins = shared.options.pods_dir.join("device-plugins");
     tokio::join!(
         serving,
+        post_hooks,
         of_the_cluster,
         of_the_pods,
         retrying("static-pods", || statics::mirror::run(Arc::clone(shared), views.clone(), stop.clone())),
@@ -258,6 +261,7 @@ async fn shared(
         state,
         plugins: Default::default(),
         locks: Default::default(),
+        pauses: Default::default(),
         node_pressure: Default::default(),
         cpus_changed: Default::default(),
     }

@@ -6,8 +6,8 @@ use std::task::Poll;
 
 use tokio::sync::watch;
 
-/// One asynchronous lock for each name. The set contains the names that are locked.
-#[derive(Default)]
+/// One asynchronous lock for each name. The set contains the names that are locked. Clones share the locks.
+#[derive(Clone, Default)]
 pub struct KeyedLocks(watch::Sender<BTreeSet<String>>);
 
 /// Releases its lock when it is dropped.
@@ -24,6 +24,29 @@ impl KeyedLocks {
             let _ = changes.changed().await;
         }
         KeyedGuard(Arc::new(Held(self.0.clone(), name.to_owned())))
+    }
+
+    pub fn is_locked(&self, name: &str) -> bool {
+        self.0.borrow().contains(name)
+    }
+
+    /// Waits until no task holds the lock of `name`.
+    pub async fn unlocked(&self, name: &str) {
+        // The sender lives as long as `self`.
+        let _ = self.0.subscribe().wait_for(|busy| !busy.contains(name)).await;
+    }
+
+    /// Runs `attempt` while no task holds the lock of `name`. If one takes it, the attempt is dropped and repeated afterwards.
+    pub async fn outside<F: Future>(&self, name: &str, mut attempt: impl FnMut() -> F) -> F::Output {
+        loop {
+            self.unlocked(name).await;
+            let locked = async { drop(self.0.subscribe().wait_for(|busy| busy.contains(name)).await) };
+            tokio::select! {
+                biased;
+                () = locked => {}
+                result = attempt() => return result,
+            }
+        }
     }
 }
 
@@ -51,5 +74,29 @@ impl KeyedGuard {
 impl Drop for Held {
     fn drop(&mut self) {
         self.0.send_if_modified(|busy| busy.remove(&self.1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_attempt_that_a_lock_interrupts_is_repeated_after_it() {
+        let (locks, attempts) = (KeyedLocks::default(), AtomicU32::new(0));
+        let attempt = || async {
+            let number = attempts.fetch_add(1, Relaxed) + 1;
+            tokio::task::yield_now().await;
+            number
+        };
+        let mut probe = Box::pin(locks.outside("a", attempt));
+        assert!(futures::poll!(&mut probe).is_pending());
+        let guard = locks.lock("a").await;
+        assert!(futures::poll!(&mut probe).is_pending() && futures::poll!(&mut probe).is_pending());
+        assert_eq!(attempts.load(Relaxed), 1);
+        drop(guard);
+        assert_eq!(probe.await, 2);
     }
 }

@@ -134,6 +134,12 @@ impl Pods {
             .await;
     }
 
+    /// Returns the pod with this uid.
+    pub(crate) fn get(&self, uid: &str) -> Option<Arc<Pod>> {
+        let pods = self.entries.read().expect("no panic while held");
+        pods.get(uid).map(|entry| Arc::clone(&entry.desired.borrow().pod))
+    }
+
     /// Whether there is a pod with this uid.
     pub fn contains(&self, uid: &str) -> bool {
         self.entries.read().expect("no panic while held").contains_key(uid)

@@ -40,6 +40,8 @@ pub struct Shared {
     pub plugins: Registry,
     pub devices: Devices,
     pub locks: KeyedLocks,
+    /// The uid of a pod is locked while a backup pauses it or runs its hooks.
+    pub pauses: KeyedLocks,
     pub node_pressure: watch::Sender<NodePressure>,
     /// Notified when CPUs become exclusive or shared.
     pub cpus_changed: Notify,

@@ -128,7 +128,10 @@ impl Round {
                 if failure.is_attach_limit() && self.observed.running().next().is_none() {
                     self.send(Update::AttachLimit(failure.to_string()));
                 }
-                self.send(Update::Volumes(self.memory.volumes.after_failure(self.now())));
+                self.send(Update::Volumes(match failure.is_locked() {
+                    true => Volumes::while_locked(self.now()),
+                    false => self.memory.volumes.after_failure(self.now()),
+                }));
             }
             None => {}
         }

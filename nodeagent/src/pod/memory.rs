@@ -104,6 +104,12 @@ impl Volumes {
         assert!((FIRST..=LONGEST).contains(&pause), "the pause stays between its bounds");
         Volumes::Failed { retry_at: now + pause, pause: (pause * 2).min(LONGEST) }
     }
+
+    /// Returns the state while an operation has locked a volume. The pause does not grow, because it adds to the downtime.
+    pub fn while_locked(now: Timestamp) -> Self {
+        const PAUSE: jiff::SignedDuration = jiff::SignedDuration::from_secs(2);
+        Volumes::Failed { retry_at: now + PAUSE, pause: PAUSE }
+    }
 }
 
 impl Memory {

@@ -277,6 +277,7 @@ fn mounts(
         let mount = volume_mount(round, container, &pod_dir, index, mount, inputs)?;
         mounts.push(Mount { recursive_read_only, ..mount });
     }
+    volumes::nested::prepare(&round.pod, container, &mounts).map_err(|error| error.to_string())?;
     let is_taken =
         |path: &str| container.volume_mounts.iter().flatten().any(|mount| mount.mount_path == path);
     if !is_taken("/etc/hosts") {
@@ -355,8 +356,8 @@ fn volume_mount(
     let selinux_relabel = round.shared.options.has_selinux
         && volume.is_some_and(|volume| volumes::labels::is_wanted(pod_dir, volume, &host_path, is_read_only));
     if let Some(sub_path) = sub_path {
-        let target =
-            subpath::directory(pod_dir).join(&mount.name).join(&container.name).join(index.to_string());
+        let name = volumes::source_name(pod_dir, &mount.name);
+        let target = subpath::directory(pod_dir).join(name).join(&container.name).join(index.to_string());
         subpath::bind(&host_path, &sub_path, &target).map_err(|error| {
             format!(
                 "failed to prepare subPath for volumeMount {:?} of container {:?}: {error}",
@@ -389,6 +390,8 @@ async fn begin(round: &Round, container: &Container, role: Role, id: &str) -> Re
         round.shared.recorder.container(&round.pod, &container.name, severity, reason, message);
     };
     record(Severity::Normal, "Created", "Container created".into());
+    let (pauses, uid) = (&round.shared.pauses, spec::uid(&round.pod));
+    round.unless_cancelled(pauses.unlocked(uid)).await;
     if let Err(error) = round.shared.runtime.start_container(id.to_owned()).await {
         record(Severity::Warning, "Failed", format!("Error: {}", error.message));
         return Err(Failure { reason: "RunContainerError", message: error.message });
@@ -405,7 +408,17 @@ async fn begin(round: &Round, container: &Container, role: Role, id: &str) -> Re
         container: container.clone(),
         pod_ip: downward_values.pod_ips.first().cloned().unwrap_or_default(),
     };
-    match round.unless_cancelled(subject.hook(hook, POST_START_MAX)).await {
+    let run = Box::pin(async {
+        loop {
+            pauses.unlocked(uid).await;
+            let result = subject.hook(hook, POST_START_MAX).await;
+            // The runtime starts no command in a pod that a backup has paused.
+            if result.is_ok() || !pauses.is_locked(uid) {
+                return result;
+            }
+        }
+    });
+    match round.unless_cancelled(run).await {
         None | Some(Ok(None)) => Ok(()),
         Some(Ok(Some(warning))) => {
             round.shared.recorder.pod(&round.pod, Severity::Warning, "LifecycleHTTPFallback", warning);

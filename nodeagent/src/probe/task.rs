@@ -10,8 +10,10 @@ use tokio::task::JoinHandle;
 use super::attempt::ProbedContainer;
 use super::threshold::{Series, Thresholds};
 use crate::events::{Recorder, Severity};
+use crate::locks::KeyedLocks;
 use crate::metrics::probes::Results;
 use crate::model::probe::{Kind, ProbeResult};
+use crate::model::spec;
 use std::sync::Arc;
 
 /// The verdict of a probe.
@@ -66,6 +68,8 @@ pub struct TaskInputs {
     pub verdicts: mpsc::UnboundedSender<Verdict>,
     /// Counts the results.
     pub results: Arc<Results>,
+    /// The pods that a backup has paused. They cannot answer, which must not count against them.
+    pub pauses: KeyedLocks,
 }
 
 pub fn spawn(assignment: TaskInputs) -> Task {
@@ -89,7 +93,7 @@ fn first_wait(
 }
 
 async fn run(assignment: TaskInputs, hurry: Arc<Notify>) {
-    let TaskInputs { pod, subject, kind, probe, started, is_inherited, recorder, verdicts, results } =
+    let TaskInputs { pod, subject, kind, probe, started, is_inherited, recorder, verdicts, results, pauses } =
         assignment;
     let count = |given: Option<i32>, default| u32::try_from(given.unwrap_or(default)).unwrap_or(1).max(1);
     let thresholds =
@@ -109,9 +113,12 @@ async fn run(assignment: TaskInputs, hurry: Arc<Notify>) {
             recorder.container(&pod, &subject.container.name, Severity::Warning, reason, message);
         };
         let title = kind.title();
-        let began = Instant::now();
-        let answer = subject.probe(&probe).await;
-        results.count(&answer, began.elapsed());
+        let attempt = || async {
+            let began = Instant::now();
+            (subject.probe(&probe).await, began.elapsed())
+        };
+        let (answer, took) = pauses.outside(spec::uid(&pod), attempt).await;
+        results.count(&answer, took);
         let good = match answer {
             ProbeResult::Success => true,
             ProbeResult::Warning(why) => {

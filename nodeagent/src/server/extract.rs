@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
+use crate::orders::Orders;
 use crate::pod_table::Pods;
 use crate::shared::Shared;
 
@@ -12,6 +13,7 @@ use crate::shared::Shared;
 pub struct Agent {
     pub shared: Arc<Shared>,
     pub pods: Pods,
+    pub orders: Arc<Orders>,
 }
 
 /// The pod that a path names.

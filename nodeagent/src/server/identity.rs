@@ -57,8 +57,13 @@ impl Identity {
         spec
     }
 
+    /// Whether the client is an API server, for itself or for a user of its proxy.
+    pub(crate) fn is_server(&self) -> bool {
+        self.name == API_SERVER
+    }
+
     /// Whether the client may use every path: the API server and cluster administrators.
     pub(crate) fn has_full_access(&self) -> bool {
-        self.name == API_SERVER || self.groups.iter().any(|group| group == MASTERS)
+        self.is_server() || self.groups.iter().any(|group| group == MASTERS)
     }
 }

@@ -23,6 +23,7 @@ use tower::Service;
 use super::extract::Agent;
 use super::identity::Identity;
 use super::router;
+use crate::orders::Orders;
 use crate::pod_table::Pods;
 use crate::shared::Shared;
 use crate::{Metrics, ServerTls};
@@ -97,7 +98,8 @@ impl Server {
 
     /// Serves until `shutdown`.
     pub async fn run(mut self, shared: Arc<Shared>, pods: Pods, shutdown: CancellationToken) {
-        let router = router::router(Agent { shared, pods });
+        let orders = Arc::new(Orders::new(Arc::clone(&shared), pods.clone(), shutdown.clone()));
+        let router = router::router(Agent { shared, pods, orders });
         let (anonymous, authenticated) =
             (share_of_files(ANONYMOUS_MAX, 8), share_of_files(AUTHENTICATED_MAX, 4));
         let connections = Connections::authenticating("node agent", anonymous, authenticated);

@@ -15,6 +15,7 @@ mod files;
 pub mod identity;
 mod listener;
 mod logs;
+mod orders;
 mod portforward;
 pub mod query;
 mod reply;

@@ -17,7 +17,7 @@ use super::access::{self, Access};
 use super::extract::Agent;
 use super::identity::Identity;
 use super::reply::{self, Refusal};
-use super::{configz, exec, files, logs, portforward, stats};
+use super::{configz, exec, files, logs, orders, portforward, stats};
 use crate::Metrics;
 
 /// All paths, with upstream's names. A pod's uid in a path is accepted and ignored.
@@ -45,6 +45,7 @@ pub fn router(agent: Agent) -> Router {
         .route("/portForward/{namespace}/{pod}", any(portforward::port_forward))
         .route("/portForward/{namespace}/{pod}/{uid}", any(portforward::port_forward))
         .route("/kontiki/server", post(moved_server))
+        .route(volume_data::orders::PATH, post(orders::take))
         .fallback((StatusCode::NOT_FOUND, "404 page not found\n"))
         // Also in front of the fallback, so that unknown paths reveal nothing.
         .layer(middleware::from_fn_with_state(access, authorize))
@@ -112,6 +113,7 @@ async fn moved_server(State(agent): State<Agent>, address: String) -> StatusCode
 async fn metrics(State(agent): State<Agent>) -> Response {
     let mut text = Text::default();
     agent.shared.options.metrics.write(&mut text);
+    stats::write_volumes(&agent, &mut text).await;
     process_metrics::write(&agent.shared.options.version, &mut text);
     page(text)
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
 use jiff::Timestamp;
 
@@ -34,11 +34,12 @@ pub struct File {
 /// Files by their path relative to the volume.
 pub type Payload = BTreeMap<String, File>;
 
-/// Makes `dir` hold exactly `payload`. Returns whether anything changed. `prepare` runs when new files are written, before
-/// a reader can see them.
+/// Makes `dir` hold exactly `payload`, and keeps the mount `points` in it. Returns whether anything changed. `prepare` runs
+/// when new files are written, before a reader can see them.
 pub fn write(
     dir: &Path,
     payload: &Payload,
+    points: &BTreeSet<PathBuf>,
     now: Timestamp,
     prepare: impl FnOnce() -> io::Result<()>,
 ) -> io::Result<bool> {
@@ -47,7 +48,7 @@ pub fn write(
     }
     let old = std::fs::read_link(dir.join(DATA)).ok();
     if old.as_ref().is_some_and(|old| holds(&dir.join(old), payload)) {
-        link_names(dir, payload)?;
+        link_names(dir, Path::new(""), payload, points)?;
         return Ok(false);
     }
     let version = now.strftime("..%Y_%m_%d_%H_%M_%S.%9f").to_string();
@@ -63,7 +64,7 @@ pub fn write(
     remove_any(&dir.join(DATA_NEXT))?;
     symlink(&version, dir.join(DATA_NEXT))?;
     std::fs::rename(dir.join(DATA_NEXT), dir.join(DATA))?;
-    link_names(dir, payload)?;
+    link_names(dir, Path::new(""), payload, points)?;
     remove_old_versions(dir, &version)?;
     Ok(true)
 }
@@ -116,19 +117,27 @@ fn files_below(root: &Path, dir: &Path, found: &mut BTreeSet<String>) -> io::Res
     Ok(())
 }
 
-/// Creates a link into the current data for the first component of every path, and removes obsolete links.
-fn link_names(dir: &Path, payload: &Payload) -> io::Result<()> {
-    let names: BTreeSet<&str> = payload.keys().filter_map(|path| path.split('/').next()).collect();
+/// Creates a link into the current data for every name in the directory `level`, and removes obsolete links. A directory on
+/// the way to a mount point is no link, so the names in it get links of their own.
+fn link_names(dir: &Path, level: &Path, payload: &Payload, points: &BTreeSet<PathBuf>) -> io::Result<()> {
+    let next = |path: &Path| Some(level.join(path.strip_prefix(level).ok()?.iter().next()?));
+    let names: BTreeSet<PathBuf> = payload.keys().filter_map(|path| next(Path::new(path))).collect();
+    let kept: BTreeSet<PathBuf> = points.iter().filter_map(|point| next(point)).collect();
+    let top: PathBuf = level.iter().map(|_| "..").collect();
     for name in &names {
         let link = dir.join(name);
         if std::fs::symlink_metadata(&link).is_err() {
-            symlink(Path::new(DATA).join(name), link)?;
+            symlink(top.join(DATA).join(name), link)?;
         }
     }
-    for entry in std::fs::read_dir(dir)? {
+    for entry in std::fs::read_dir(dir.join(level))? {
         let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if !name.starts_with("..") && !names.contains(name.as_str()) {
+        let (name, kind) = (level.join(entry.file_name()), entry.file_type()?);
+        if kept.contains(&name) && !kind.is_symlink() {
+            if kind.is_dir() {
+                link_names(dir, &name, payload, points)?;
+            }
+        } else if !name.to_string_lossy().starts_with("..") && !names.contains(&name) {
             remove_any(&entry.path())?;
         }
     }
@@ -163,7 +172,7 @@ mod tests {
     use super::*;
 
     fn write(dir: &Path, payload: &Payload, now: Timestamp) -> io::Result<bool> {
-        super::write(dir, payload, now, || Ok(()))
+        super::write(dir, payload, &BTreeSet::new(), now, || Ok(()))
     }
 
     fn payload(files: &[(&str, &str)]) -> Payload {
@@ -243,7 +252,8 @@ mod tests {
         write(dir.path(), &payload(&[("a", "old")]), Timestamp::UNIX_EPOCH).expect("written");
         let (later, mut seen) = (Timestamp::constant(1, 0), String::new());
         let prepare = || read().map(|text| seen = text);
-        super::write(dir.path(), &payload(&[("a", "new")]), later, prepare).expect("written");
+        super::write(dir.path(), &payload(&[("a", "new")]), &BTreeSet::new(), later, prepare)
+            .expect("written");
         assert_eq!([seen, read().expect("readable")], ["old", "new"]);
     }
 }

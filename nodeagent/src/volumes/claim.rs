@@ -1,40 +1,39 @@
 //! persistentVolumeClaim and ephemeral: a persistent volume whose data outlives the pod.
 //!
 //! The scheduler or the author of the pod chose this node; the API server lets the agent read the claims of its pods and
-//! the volumes that are bound to them. A directory of the node or of a file server is mounted into the pod's directory. For
-//! a device or a volume of a storage driver, the pod's directory has a link. A hostPath goes to the runtime as it is, like
-//! the hostPath of a pod.
+//! the volumes that are bound to them. A directory of the node or of a file server is mounted into the pod's directory, where
+//! [`layout`] says. A hostPath goes to the runtime as it is, like the hostPath of a pod.
 //!
 //! Upstream: `pkg/kubelet/volumemanager/populator`, `pkg/volume/local`.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use ::runtime::Resource;
+use api_objects::copies::{LOCK, Place};
 use api_objects::directories;
 use api_objects::node_affinity::{NodeIdentity, NodeSelectorTerm};
 use api_objects::tree::{list_at, str_at, strings_at};
 use futures::future::BoxFuture;
-use json_tree::Value;
+use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume as Spec,
 };
 use serde::Deserialize as _;
 
 use super::error::{ClaimError, ExpansionError, FailureKind};
+use super::layout::{self, ClaimFiles, Record};
 use super::{
-    Request, Volume, VolumeError, csi, disk, empty_dir, expansion, flex, holders, host_path, labels, mounts,
-    nfs, ownership, reclaim, volumes_dir,
+    Request, Volume, VolumeError, copies, csi, disk, empty_dir, expansion, flex, holders, host_path, labels,
+    mounts, nfs, ownership,
 };
 use crate::model::spec;
+use crate::shared::Shared;
 
 /// The objects in the specification of a persistent volume that are not its source.
 const NOT_SOURCES: [&str; 3] = ["nodeAffinity", "claimRef", "capacity"];
 
-/// The directory of a pod with the links to the hostPaths of its claims.
-const HOST_PATHS: &str = "host-paths";
-/// The directory of a pod with the links to the local devices and directories that it has mounted.
-const DEVICES: &str = "local-devices";
 /// Annotation of a persistent volume: a group that the containers of its pods become members of.
 const GROUP: &str = "pv.beta.kubernetes.io/gid";
 /// The directory of a pod that has an empty directory named after each such group.
@@ -48,7 +47,7 @@ impl Volume for Claim {
     }
 
     fn directory(&self) -> &'static str {
-        "kubernetes.io~local-volume"
+        layout::LOCAL
     }
 
     fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
@@ -56,8 +55,7 @@ impl Volume for Claim {
     }
 
     fn path(&self, pod_dir: &Path, volume: &Spec) -> PathBuf {
-        let own = own_path(pod_dir, volume);
-        host_path_link(pod_dir, volume).read_link().or_else(|_| own.read_link()).unwrap_or(own)
+        ClaimFiles { pod_dir, name: &volume.name }.path()
     }
 
     fn changes(&self) -> bool {
@@ -77,103 +75,139 @@ pub fn groups(pod_dir: &Path) -> Vec<i64> {
     groups
 }
 
+/// The name by which the kubelet knows a volume of a pod: that of the PersistentVolume for a claim, otherwise its own.
+pub fn source_name(pod_dir: &Path, volume: &str) -> PathBuf {
+    ClaimFiles { pod_dir, name: volume }.get(Record::Volume).unwrap_or_else(|| volume.into())
+}
+
+/// The copy of a built-in volume that a pod has as its volume of this name. Earlier versions have not recorded it.
+pub fn place(pod_dir: &Path, volume: &str) -> Option<Place> {
+    ClaimFiles { pod_dir, name: volume }.place()
+}
+
+/// The uids of the pods that have a copy of a built-in volume, whether or not their objects exist.
+pub fn pods_with(shared: &Shared, place: &Place) -> std::io::Result<BTreeSet<String>> {
+    let files = Path::new(directories::ROOT).join(place.files());
+    layout::pods_with(&shared.options.pods_dir.join("pods"), place, &files)
+}
+
 async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
-    let (pod, pod_dir) = (request.pod, request.context.pod_dir);
-    let (path, host_link) = (&own_path(pod_dir, request.volume), host_path_link(pod_dir, request.volume));
-    if host_link.exists() || mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
+    let (pod, files) = (request.pod, files(&request));
+    if files.is_mounted()? {
         holders::adopt(&request, &claim_name(pod, request.volume)).await?;
-        if request.is_update && device_link(&request).is_symlink() {
-            let (claim, volume) = bound_volume(&request).await?;
-            expand_local(request, &claim, &volume).await?;
-        }
-        return Ok(());
+        return if request.is_update { expand_mounted(request).await } else { Ok(()) };
     }
+    files.convert()?;
     let (claim, volume) = bound_volume(&request).await?;
-    let (spec, is_own) = (&volume["spec"], directories::directory(&volume).is_some());
+    let (spec, place) = (&volume["spec"], Place::of(&volume));
     // A volume of the default class counts as used, and must have its directory, when a pod that names it has run.
-    if !is_own && !spec::needed_volumes(pod).any(|needed| needed.name == request.volume.name) {
+    if place.is_none() && !spec::needed_volumes(pod).any(|needed| needed.name == request.volume.name) {
         return Ok(());
     }
-    if !path.is_symlink() {
+    if !files.is_linked() {
         check_kept(&claim)?;
-        check_mode(&request, spec).and(check_node(&request, spec).await)?;
+        check_mode(&request, spec).and(check_node(request.context.shared, spec).await)?;
     }
     holders::acquire(&request, (&claim, &volume), |other| has_mounted(&request, other)).await?;
     if let Some(group) = directories::annotation(&volume, GROUP).and_then(|group| group.parse::<u32>().ok()) {
-        empty_dir::directory(&pod_dir.join(GROUPS).join(group.to_string()))?;
+        empty_dir::directory(&files.pod_dir.join(GROUPS).join(group.to_string()))?;
     }
-    if is_own || spec["local"].is_object() || spec["csi"].is_object() || disk::source(spec).is_some() {
+    if place.is_some() || spec["local"].is_object() || spec["csi"].is_object() || disk::source(spec).is_some()
+    {
         labels::permit(&request)?;
     }
-    if spec["csi"].is_object() {
-        return link(&csi::persistent(Request { path, ..request }, &claim, &volume).await?, path);
+    let name = str_at(&volume, "metadata.name");
+    files.set(Record::Volume, name)?;
+    match place {
+        Some(place) => of_copy(request, &place).await,
+        None if spec["csi"].is_object() || spec["volumeMode"] == "Block" => {
+            linked(request, &claim, &volume).await
+        }
+        None if spec["hostPath"].is_object() => {
+            let source = source(spec)?;
+            host_path::check(&source)?;
+            files.set(Record::HostPath, source.path)
+        }
+        None => mounted(Request { path: &mount_point(&request, &volume)?, ..request }, &claim, &volume).await,
     }
+}
+
+/// Sets up a volume of the built-in provisioner.
+///
+/// An operation locks the volume, and then asks the node which pods have the copy. That question takes the lock of the copy, so
+/// either it finds the record of this pod, or the pod finds the volume locked.
+async fn of_copy(request: Request<'_>, place: &Place) -> Result<(), VolumeError> {
+    let (files, lock) = (files(&request), copies::lock(request.context.shared, place).await);
+    let (claim, volume) = bound_volume(&request).await?;
+    check_copy(&volume, place)?;
+    check_node(request.context.shared, &volume["spec"]).await?;
+    let path = &mount_point(&request, &volume)?;
+    files.set(Record::Copy, place.directory())?;
+    // Another volume of the pod may have the same claim.
+    if !files.is_mounted()? {
+        let writer = Some(request.pod).filter(|_| !only_reads(&request));
+        mount(&lock.open_for_pod(&volume, writer).await?, path)?;
+        if place.copy.is_some() {
+            mounts::restrict(path, &strings_at(&volume, "spec.mountOptions"))?;
+        }
+    }
+    drop(lock);
+    expansion::of_copy(Request { path, ..request }, &claim, &volume).await
+}
+
+/// Sets up a device, or a volume that a storage driver mounts.
+async fn linked(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
+    let (files, spec, name) = (files(&request), &volume["spec"], str_at(volume, "metadata.name"));
+    // The link tells an expansion whether the pod has had the volume before.
+    let request = Request { path: &files.file(Record::Link), ..request };
+    let target = if spec["csi"].is_object() {
+        csi::persistent(request, claim, volume).await?
+    } else if disk::source(spec).is_some() {
+        csi::acquire(request.context.shared, request.pod, name).await?;
+        disk::connect(request, spec).await?
+    } else {
+        let source = source(spec)?;
+        host_path::check(&source)?;
+        std::fs::canonicalize(&source.path).map_err(VolumeError::io("open", Path::new(&source.path)))?
+    };
+    if spec["volumeMode"] == "Block" {
+        files.set_device(&layout::plugin(spec), name, &target)?;
+    } else {
+        files.set(Record::Link, target)?;
+    }
+    expand_local(request, claim, volume).await
+}
+
+/// Mounts a volume on `request.path`, unless another volume of the pod with the same claim has done that.
+async fn mounted(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
+    let (spec, name) = (&volume["spec"], str_at(volume, "metadata.name"));
     if spec["nfs"].is_object() {
-        return nfs::mount(&spec["nfs"], strings_at(spec, "mountOptions"), path).await;
+        return nfs::mount(&spec["nfs"], strings_at(spec, "mountOptions"), request.path).await;
     }
-    let (own, name) = (Request { path, ..request }, str_at(&volume, "metadata.name"));
     if spec["flexVolume"].is_object() {
-        return flex::mount(own, &spec["flexVolume"], name).await;
+        return flex::mount(request, &spec["flexVolume"], name).await;
     }
     if disk::source(spec).is_some() {
-        csi::acquire(request.context.shared, pod, name).await?;
-        return match spec["volumeMode"].as_str() {
-            Some("Block") => link(&disk::connect(own, spec).await?, path),
-            _ => disk::mount(own, spec, Claim.is_read_only(request.volume)).await,
-        };
+        csi::acquire(request.context.shared, request.pod, name).await?;
+        return disk::mount(request, spec, only_reads(&request)).await;
     }
-    if let Some(name) = directories::directory(&volume) {
-        let writer = Some(pod).filter(|_| !Claim.is_read_only(request.volume));
-        return mount(&reclaim::open(request.context.shared, name, &volume, writer).await?, path);
-    }
-    of_node(own, spec).await?;
-    expand_local(own, &claim, &volume).await
+    of_node(request, spec).await?;
+    expand_local(request, claim, volume).await
 }
 
-/// Enlarges the file system of a local device when its volume has grown. For a directory, only the claim changes.
-async fn expand_local(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
-    let source = &volume["spec"]["local"];
-    if !source.is_object() || Claim.is_read_only(request.volume) {
-        return Ok(());
-    }
-    let grow = |_| async move {
-        let device = device_link(&request).read_link().ok().filter(|source| !source.is_dir());
-        let Some(device) = device else { return Ok(()) };
-        let grown = disk::grow(&device, source, request.path).await;
-        grown.map_err(|error| ExpansionError::Failed { kind: FailureKind::Final, message: error.to_string() })
-    };
-    expansion::if_due(request, (claim, volume), grow).await
-}
-
-fn device_link(request: &Request<'_>) -> PathBuf {
-    request.context.pod_dir.join(DEVICES).join(&request.volume.name)
-}
-
-/// Removes the links to the hostPaths of a pod, so that it no longer counts as their user.
-pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
-    let links = pod_dir.join(HOST_PATHS);
-    let mut entries = std::fs::read_dir(&links).into_iter().flatten().flatten();
-    entries.try_for_each(|link| std::fs::remove_file(link.path())).map_err(VolumeError::io("remove", &links))
-}
-
-/// Sets up a volume of the type local or hostPath.
+/// Mounts a volume of the type local.
 async fn of_node(request: Request<'_>, spec: &Value) -> Result<(), VolumeError> {
-    let (source, is_read_only) = (source(spec)?, Claim.is_read_only(request.volume));
-    let (is_local, is_raw) = (spec["local"].is_object(), spec["volumeMode"] == "Block");
+    let (source, is_read_only, files) = (source(spec)?, only_reads(&request), files(&request));
     let named = Path::new(&source.path);
-    let has_file_system =
-        is_local && !is_raw && named.metadata().is_ok_and(|file| file.file_type().is_block_device());
+    let has_file_system = named.metadata().is_ok_and(|file| file.file_type().is_block_device());
     if !has_file_system {
         host_path::check(&source)?;
     }
-    if !is_local && !is_raw {
-        return link(named, &host_path_link(request.context.pod_dir, request.volume));
-    }
     let from = std::fs::canonicalize(named).map_err(VolumeError::io("open", named))?;
-    if is_raw {
-        return link(&from, request.path);
+    files.set(Record::Source, &from)?;
+    if files.is_mounted()? {
+        return Ok(());
     }
-    link(&from, &device_link(&request))?;
     if has_file_system {
         return disk::mount_device(request, &from, (spec, &spec["local"]), is_read_only).await;
     }
@@ -186,24 +220,64 @@ async fn of_node(request: Request<'_>, spec: &Value) -> Result<(), VolumeError> 
     mounts::restrict(request.path, &strings_at(spec, "mountOptions"))
 }
 
-/// The link to a hostPath. It is not at the volume's own path, because an earlier version would mount on its target.
-fn host_path_link(pod_dir: &Path, volume: &Spec) -> PathBuf {
-    pod_dir.join(HOST_PATHS).join(&volume.name)
+/// Enlarges a volume of the node that is mounted, if its PersistentVolume has grown.
+async fn expand_mounted(request: Request<'_>) -> Result<(), VolumeError> {
+    let files = files(&request);
+    let place = files.place().filter(|place| place.copy.is_some());
+    if place.is_none() && files.get(Record::Source).is_none() {
+        return Ok(());
+    }
+    let (claim, volume) = bound_volume(&request).await?;
+    match place {
+        None => expand_local(request, &claim, &volume).await,
+        Some(_) if place == Place::of(&volume) => expansion::of_copy(request, &claim, &volume).await,
+        Some(_) => Ok(()),
+    }
 }
 
-fn own_path(pod_dir: &Path, volume: &Spec) -> PathBuf {
-    volumes_dir(pod_dir, Claim.directory()).join(&volume.name)
+/// Enlarges the file system of a local device when its volume has grown. For a directory, only the claim changes.
+async fn expand_local(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
+    let source = &volume["spec"]["local"];
+    if !source.is_object() || Claim.is_read_only(request.volume) {
+        return Ok(());
+    }
+    let grow = |_| async move {
+        let device = files(&request).get(Record::Source).filter(|source| !source.is_dir());
+        let Some(device) = device else { return Ok(()) };
+        let grown = disk::grow(&device, source, request.path).await;
+        grown.map_err(|error| ExpansionError::Failed { kind: FailureKind::Final, message: error.to_string() })
+    };
+    expansion::if_due(request, (claim, volume), grow).await
+}
+
+fn files<'a>(request: &Request<'a>) -> ClaimFiles<'a> {
+    ClaimFiles { pod_dir: request.context.pod_dir, name: &request.volume.name }
+}
+
+fn mount_point(request: &Request<'_>, volume: &Value) -> Result<PathBuf, VolumeError> {
+    let (plugin, name) = (layout::plugin(&volume["spec"]), str_at(volume, "metadata.name"));
+    let mut own = spec::spec(request.pod).volumes.iter().flatten();
+    let is_contested =
+        plugin != layout::LOCAL && own.any(|own| own.name == name && layout::plugin(&json!(own)) == plugin);
+    files(request).mount_point(&plugin, name, is_contested)
+}
+
+/// The volumes of a pod that have the claim of the request.
+fn with_claim<'a>(request: &Request<'_>, pod: &'a Pod) -> impl Iterator<Item = &'a Spec> + use<'a> {
+    let (claim, volumes) =
+        (claim_name(request.pod, request.volume), spec::spec(pod).volumes.iter().flatten());
+    volumes.filter(move |volume| Claim.matches(volume) && claim_name(pod, volume) == claim)
+}
+
+/// Volumes with the same claim share one mount, which is writable if one of them is.
+fn only_reads(request: &Request<'_>) -> bool {
+    with_claim(request, request.pod).all(|volume| Claim.is_read_only(volume))
 }
 
 /// Whether a pod of the same namespace has set up the claim of the request, and has not released it.
 fn has_mounted(request: &Request<'_>, pod: &Pod) -> bool {
-    let (claim, pod_dir) =
-        (claim_name(request.pod, request.volume), request.context.shared.options.pod_dir(spec::uid(pod)));
-    let volumes = spec::spec(pod).volumes.iter().flatten();
-    let mut paths = volumes
-        .filter(|volume| Claim.matches(volume) && claim_name(pod, volume) == claim)
-        .flat_map(|volume| [host_path_link(&pod_dir, volume), own_path(&pod_dir, volume)]);
-    paths.any(|path| path.is_symlink() || mounts::is_mounted(&path).unwrap_or(true))
+    let pod_dir = &request.context.shared.options.pod_dir(spec::uid(pod));
+    with_claim(request, pod).any(|volume| ClaimFiles { pod_dir, name: &volume.name }.is_set_up())
 }
 
 /// The claim and the volume that it is bound to.
@@ -248,6 +322,14 @@ fn check_kept(claim: &Value) -> Result<(), ClaimError> {
     Err(ClaimError::Deleted { claim: str_at(claim, "metadata.name").to_owned() })
 }
 
+/// A further pod gets a copy only while its volume names it and no operation has stopped the pods of the volume.
+fn check_copy(volume: &Value, place: &Place) -> Result<(), ClaimError> {
+    if let Some(operation) = directories::annotation(volume, LOCK) {
+        return Err(ClaimError::Locked { operation: operation.to_owned() });
+    }
+    if Place::of(volume).as_ref() == Some(place) { Ok(()) } else { Err(ClaimError::Replaced) }
+}
+
 fn check_mode(request: &Request<'_>, volume: &Value) -> Result<(), VolumeError> {
     let (name, mode) = (&request.volume.name, str_at(volume, "volumeMode"));
     let wrong = spec::containers(request.pod).find_map(|(_, container)| match mode {
@@ -270,9 +352,8 @@ fn check_mode(request: &Request<'_>, volume: &Value) -> Result<(), VolumeError> 
 }
 
 /// A pod that names its node was never checked by the scheduler. On a wrong node, it would start with an empty directory.
-async fn check_node(request: &Request<'_>, volume: &Value) -> Result<(), VolumeError> {
-    let (terms, shared) =
-        (list_at(volume, "nodeAffinity.required.nodeSelectorTerms"), request.context.shared);
+pub async fn check_node(shared: &Shared, volume: &Value) -> Result<(), VolumeError> {
+    let terms = list_at(volume, "nodeAffinity.required.nodeSelectorTerms");
     if terms.is_empty() {
         return Ok(());
     }
@@ -304,16 +385,6 @@ fn source(volume: &Value) -> Result<HostPathVolumeSource, ClaimError> {
     Ok(HostPathVolumeSource { path: str_at(source, "path").to_owned(), type_: Some(type_.to_owned()) })
 }
 
-/// Records where a volume is that is not mounted at its own path. A device may have another name after a restart of the host.
-fn link(target: &Path, path: &Path) -> Result<(), VolumeError> {
-    if path.read_link().is_ok_and(|known| known == target) {
-        return Ok(());
-    }
-    path.parent().map_or(Ok(()), empty_dir::directory)?;
-    let _ = std::fs::remove_file(path);
-    std::os::unix::fs::symlink(target, path).map_err(VolumeError::io("create", path))
-}
-
 fn mount(from: &Path, path: &Path) -> Result<(), VolumeError> {
     let opened = std::fs::File::open(from).map_err(VolumeError::io("open", from))?;
     empty_dir::directory(path)?;
@@ -322,8 +393,6 @@ fn mount(from: &Path, path: &Path) -> Result<(), VolumeError> {
 
 #[cfg(test)]
 mod tests {
-    use json_tree::json;
-
     use super::*;
     use crate::volumes::testing::{Bench, CLAIMS, objects};
 
@@ -343,14 +412,63 @@ mod tests {
         let bench = Bench::new().await;
         let (source, pod_dir) = (bench.folder.path(), bench.shared.options.pod_dir("u"));
         // The first link stands for the mount.
-        for links in [HOST_PATHS, DEVICES] {
-            link(source, &pod_dir.join(links).join("v")).expect("a link");
+        for record in [Record::HostPath, Record::Source] {
+            ClaimFiles { pod_dir: &pod_dir, name: "v" }.set(record, source).expect("a link");
         }
         let mut objects = objects(json!({ "local": { "path": source } }));
         objects["volume"]["spec"]["capacity"]["storage"] = "2".into();
         assert_eq!(bench.update(&objects).await, Ok(()));
         let claim = bench.api.get(&format!("{CLAIMS}/web-v")).expect("the claim");
         assert_eq!(claim["status"]["capacity"]["storage"], "2");
+    }
+
+    /// The pod has read the volume, and waits for the lock of the copy while an operation changes the volume.
+    #[tokio::test]
+    async fn a_pod_gets_no_copy_that_was_locked_or_moved_while_it_waited() {
+        let bench = Bench::new().await;
+        let node = json!({ "metadata": { "name": "node-a", "labels": { directories::HOSTNAME: "a" } } });
+        bench.api.put("/api/v1/nodes", node);
+        let [first, second] = ["pvc-test_a", "pvc-test_b"].map(|name| Place::parse(name).expect("valid"));
+        let mut objects = objects(json!({}));
+        objects["claim"]["spec"]["volumeName"] = "pvc-test".into();
+        objects["volume"]["metadata"] = json!({ "name": "pvc-test", "annotations": { directories::PROVISIONED_BY: directories::PROVISIONER } });
+        first.assign(&mut objects["volume"], "a");
+        let (mut locked, mut replaced, mut moved) =
+            (objects["volume"].clone(), objects["volume"].clone(), objects["volume"].clone());
+        locked["metadata"]["annotations"][LOCK] = "move-1".into();
+        second.assign(&mut replaced, "a");
+        first.assign(&mut moved, "b");
+        for (changed, expected) in
+            [(locked, "operation move-1"), (replaced, "just been"), (moved, "another node")]
+        {
+            let files = ClaimFiles { pod_dir: &bench.shared.options.pod_dir("u"), name: "v" };
+            let lock = copies::lock(&bench.shared, &first).await;
+            let operation = async {
+                while files.get(Record::Volume).is_none() {
+                    tokio::task::yield_now().await;
+                }
+                bench.api.put("/api/v1/persistentvolumes", changed);
+                drop(lock);
+            };
+            let (result, ()) = tokio::join!(bench.set_up(&objects), operation);
+            assert!(result.as_ref().is_err_and(|text| text.contains(expected)), "{result:?}");
+            assert_eq!(pods_with(&bench.shared, &first).expect("readable").len(), 0);
+            std::fs::remove_file(files.file(Record::Volume)).expect("removed");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_block_volume_has_a_link_with_the_name_of_its_volume() {
+        let bench = Bench::new().await;
+        let mut objects = objects(json!({ "hostPath": { "path": "/dev/null" } }));
+        objects["volume"]["spec"]["volumeMode"] = "Block".into();
+        objects["pod"]["spec"]["containers"] =
+            json!([{ "name": "a", "volumeDevices": [{ "name": "v", "devicePath": "/v" }] }]);
+        assert_eq!(bench.set_up(&objects).await, Ok(()));
+        let link = bench.shared.options.pod_dir("u").join("volumeDevices/kubernetes.io~local-volume/disk");
+        assert_eq!(link.read_link().expect("a link"), Path::new("/dev/null"));
+        crate::volumes::tear_down(&bench.shared, "u").await.expect("released");
+        assert!(!link.is_symlink());
     }
 
     #[test]
@@ -432,7 +550,7 @@ mod tests {
                 refusal.ends_with(expected) && refusal.is_empty() == expected.is_empty(),
                 "{changes:?}: {refusal}"
             );
-            release(&bench.shared.options.pod_dir("u")).expect("released");
+            layout::release(&bench.shared.options.pod_dir("u")).expect("released");
         }
         assert!(!absent.exists());
     }

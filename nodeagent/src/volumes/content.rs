@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::KeyToPath;
 use super::atomic::{self, File, Payload};
 use super::budget::Budget;
 use super::error::ContentError;
-use super::{Request, VolumeError, empty_dir, mounts, ownership};
+use super::{Request, VolumeError, empty_dir, mounts, nested, ownership};
 use crate::model::spec;
 
 /// Mode of files for which the volume gives none.
@@ -91,7 +91,9 @@ pub fn write(request: Request<'_>, medium: Medium, payload: &Payload) -> Result<
         Some(group) => ownership::change_group(path, group, ownership::Access::ReadOnly),
         None => Ok(()),
     };
-    let written = atomic::write(path, payload, request.context.now, change_group);
+    let (pod, name) = (request.pod, &request.volume.name);
+    nested::create(pod, name, path, payload).map_err(VolumeError::io("create the mount points in", path))?;
+    let written = atomic::write(path, payload, &nested::points(pod, name), request.context.now, change_group);
     // The links are created after the files.
     written.and_then(|_| change_group()).map_err(VolumeError::io("write", path))
 }

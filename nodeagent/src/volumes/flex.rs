@@ -12,7 +12,9 @@ use k8s_openapi::api::core::v1::Volume as Spec;
 use serde::{Deserialize, Serialize};
 
 use super::error::FlexError;
-use super::{Request, Volume, VolumeError, empty_dir, labels, mounts, ownership, program};
+use super::{
+    Request, Volume, VolumeError, empty_dir, labels, layout, mounts, ownership, program, volumes_dir,
+};
 use crate::model::spec;
 use crate::shared::Shared;
 use crate::state::Record;
@@ -28,6 +30,14 @@ impl Volume for Flex {
 
     fn directory(&self) -> &'static str {
         "kubernetes.io~flexvolume"
+    }
+
+    fn path(&self, pod_dir: &Path, volume: &Spec) -> PathBuf {
+        layout::inline(pod_dir, self.directory(), &json!(volume))
+    }
+
+    fn convert(&self, pod_dir: &Path, volume: &Spec) {
+        let _ = std::fs::remove_dir(volumes_dir(pod_dir, self.directory()).join(&volume.name));
     }
 
     fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {

@@ -11,6 +11,7 @@ mod budget;
 mod claim;
 mod config_map;
 mod content;
+pub mod copies;
 mod csi;
 mod disk;
 mod downward_api;
@@ -22,7 +23,9 @@ mod holders;
 mod host_path;
 pub mod image;
 pub mod labels;
+mod layout;
 mod mounts;
+pub mod nested;
 mod nfs;
 mod ownership;
 mod program;
@@ -32,7 +35,7 @@ mod secret;
 mod secret_ref;
 pub mod subpath;
 #[cfg(test)]
-mod testing;
+pub mod testing;
 mod volume;
 
 use std::path::{Path, PathBuf};
@@ -42,10 +45,10 @@ use k8s_openapi::api::core::v1::{Pod, Volume as Spec};
 use tokio_util::sync::CancellationToken;
 
 use self::budget::Budget;
-pub use self::claim::{claim_name, groups};
+pub use self::claim::{check_node, claim_name, groups, place, pods_with, source_name};
 pub use self::csi::{in_use, report as report_in_use, unstage_left};
-use self::error::CsiError;
 pub use self::error::VolumeError;
+use self::error::{ClaimError, CsiError};
 pub use self::volume::Context;
 use self::volume::{Request, Volume, is_generated, volumes_dir};
 use crate::locks::KeyedGuard;
@@ -89,6 +92,11 @@ impl MountFailure {
     /// Whether the pod has to fail, because the node cannot attach another volume of the driver.
     pub fn is_attach_limit(&self) -> bool {
         matches!(self.error, VolumeError::Csi(CsiError::AttachLimit { .. }))
+    }
+
+    /// Whether the pod only waits for the end of a move or a restore.
+    pub fn is_locked(&self) -> bool {
+        matches!(self.error, VolumeError::Claim(ClaimError::Locked { .. } | ClaimError::Replaced))
     }
 }
 
@@ -138,7 +146,7 @@ pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError
     unmount_below(&subpath::directory(pod_dir))?;
     flex::release(shared, pod_uid).await?;
     // A disk is unmounted before another node may have it, and before its session ends.
-    for kind in [disk::Disk.directory(), claim::Claim.directory()] {
+    for kind in [layout::ISCSI, layout::FC, layout::EARLIER_DISKS, layout::LOCAL] {
         unmount_below(&volumes_dir(pod_dir, kind))?;
         // Removing a mount point also ends the copies of its mount in other mount namespaces.
         for point in std::fs::read_dir(volumes_dir(pod_dir, kind)).into_iter().flatten().flatten() {
@@ -154,7 +162,7 @@ pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError
         }
     }
     unmount_below(pod_dir)?;
-    claim::release(pod_dir)?;
+    layout::release(pod_dir)?;
     holders::release(shared, pod_uid).await?;
     // The object of an evicted pod remains, but its space is needed. What is left is removed with the pod's directory.
     let scratch = volumes_dir(pod_dir, empty_dir::EmptyDir.directory());
@@ -205,6 +213,7 @@ async fn set_up_one(
 ) -> Result<(), MountFailure> {
     let result = match type_of(volume) {
         Some(kind) => {
+            kind.convert(context.pod_dir, volume);
             let path = kind.path(context.pod_dir, volume);
             kind.set_up(Request { context, pod, volume, path: &path, budget, is_update }).await
         }
@@ -246,10 +255,14 @@ mod tests {
             (json!({"downwardAPI": {}}), "/pod/volumes/kubernetes.io~downward-api/v"),
             (json!({"projected": {}}), "/pod/volumes/kubernetes.io~projected/v"),
             (json!({"image": {"reference": "x"}}), "/pod/volumes/kubernetes.io~image/v"),
+            (json!({"nfs": {"server": "s", "path": "/"}}), "/pod/volumes/kubernetes.io~nfs/v"),
             (
-                json!({"persistentVolumeClaim": {"claimName": "x"}}),
-                "/pod/volumes/kubernetes.io~local-volume/v",
+                json!({"iscsi": {"iqn": "i", "lun": 0, "targetPortal": "p"}}),
+                "/pod/volumes/kubernetes.io~iscsi/v",
             ),
+            (json!({"fc": {}}), "/pod/volumes/kubernetes.io~fc/v"),
+            (json!({"flexVolume": {"driver": "example.com/lvm"}}), "/pod/volumes/example.com~lvm/v"),
+            (json!({"csi": {"driver": "d"}}), "/pod/volumes/kubernetes.io~csi/v/mount"),
         ];
         for (source, expected) in cases {
             let volume = volume(source);

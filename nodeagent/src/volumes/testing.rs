@@ -2,29 +2,32 @@
 
 #[allow(dead_code, reason = "the tests of the whole agent use the rest")]
 #[path = "../../tests/rig/api.rs"]
-mod api;
+pub mod api;
 
 use std::sync::Arc;
 
+use api_objects::copies::Place;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 
+use super::layout::{ClaimFiles, Record};
 use super::{Context, Scope};
 use crate::runtime::fake::Fake;
 use crate::shared::Shared;
 use crate::{Options, PodRules};
 
-pub(super) const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+pub const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 
-pub(super) struct Bench {
-    pub(super) api: api::Api,
-    pub(super) shared: Arc<Shared>,
-    pub(super) folder: tempfile::TempDir,
+pub struct Bench {
+    pub api: api::Api,
+    pub shared: Arc<Shared>,
+    pub runtime: Arc<Fake>,
+    pub folder: tempfile::TempDir,
 }
 
 /// A `pod` with the uid `u`, the `claim` that it mounts as `v`, and the `volume` of the claim with this source.
-pub(super) fn objects(mut source: Value) -> Value {
+pub fn objects(mut source: Value) -> Value {
     source["claimRef"] = json!({ "name": "web-v", "uid": "c" });
     source["volumeMode"] = "Filesystem".into();
     source["capacity"] = json!({ "storage": "1" });
@@ -44,7 +47,7 @@ pub(super) fn objects(mut source: Value) -> Value {
 }
 
 impl Bench {
-    pub(super) async fn new() -> Bench {
+    pub async fn new() -> Bench {
         let (api, folder) = (api::Api::new(), tempfile::tempdir().expect("a directory"));
         api.put("/api/v1/nodes", json!({ "metadata": { "name": "node-a" } }));
         let mut options = Options::new("node-a", [192, 0, 2, 1].into());
@@ -54,18 +57,25 @@ impl Bench {
         std::fs::create_dir_all(options.pods_dir.join("plugins_registry")).expect("a directory");
         let (client, rules) =
             (::runtime::Client::new(api.client()), PodRules { default: |_| (), validate: |_| Ok(()) });
-        let shared =
-            crate::shared(client, Arc::new(Fake::default()), options, rules, &CancellationToken::new()).await;
-        Bench { api, shared: Arc::new(shared), folder }
+        let runtime = Arc::new(Fake::with_images(&["box:1"]));
+        let shared = crate::shared(client, runtime.clone(), options, rules, &CancellationToken::new()).await;
+        Bench { api, shared: Arc::new(shared), runtime, folder }
+    }
+
+    /// Records that a pod has the copy with this directory.
+    pub fn give_copy(&self, uid: &str, directory: &str) -> Place {
+        let files = ClaimFiles { pod_dir: &self.shared.options.pod_dir(uid), name: "v" };
+        files.set(Record::Copy, directory).expect("recorded");
+        files.place().expect("the name of a copy")
     }
 
     /// Stores the claim and the volume of [`objects`], and sets up the volumes of the pod.
-    pub(super) async fn set_up(&self, objects: &Value) -> Result<(), String> {
+    pub async fn set_up(&self, objects: &Value) -> Result<(), String> {
         self.run(objects, None).await
     }
 
     /// The same with the periodic update of the volumes.
-    pub(super) async fn update(&self, objects: &Value) -> Result<(), String> {
+    pub async fn update(&self, objects: &Value) -> Result<(), String> {
         self.run(objects, Some(Scope::All)).await
     }
 

@@ -17,13 +17,17 @@ pub(super) trait Volume: Sync {
     /// Whether `volume` has a source of this type.
     fn matches(&self, volume: &Spec) -> bool;
 
-    /// Name of the directory that holds the pod's volumes of this type. Other tools expect the names of upstream.
+    /// Name of the directory that holds the pod's volumes of this type. Other tools expect the names of upstream. If that
+    /// name depends on the source, this is the one that earlier versions have used for all sources.
     fn directory(&self) -> &'static str;
 
     /// Path on the node that containers mount.
     fn path(&self, pod_dir: &Path, volume: &Spec) -> PathBuf {
         volumes_dir(pod_dir, self.directory()).join(&volume.name)
     }
+
+    /// Removes the mount point of an earlier version unless it is in use, so that the volume gets its present path.
+    fn convert(&self, _pod_dir: &Path, _volume: &Spec) {}
 
     /// Makes the volume available at `request.path`. Called again after a failure, after a restart of the agent and, if
     /// the content changes, for every update.

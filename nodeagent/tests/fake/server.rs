@@ -92,6 +92,37 @@ fn only_the_api_server_and_masters_are_served() {
     });
 }
 
+/// The proxy of the API for nodes has the certificate of the servers, but not their header.
+#[test]
+fn only_a_server_itself_gives_orders() {
+    single_threaded().block_on(async {
+        let served = ServedAgent::start().await;
+        let (own, upgrade) = ("kontiki-relay: node-a\r\n", "upgrade: kontiki-volumes.v1\r\n");
+        for (who, headers, expected) in [
+            (Some(API_SERVER), upgrade.to_owned(), "403"),
+            (Some(API_SERVER), format!("{upgrade}kontiki-relay: node-b\r\n"), "403"),
+            (Some(("root", "system:masters")), format!("{upgrade}{own}"), "403"),
+            (None, format!("{upgrade}{own}authorization: Bearer monitoring\r\n"), "403"),
+            (Some(API_SERVER), own.to_owned(), "400"),
+        ] {
+            let answer = served.ask_with(who, "POST /kontiki/volumes", &headers).await;
+            assert!(answer.starts_with(expected), "{who:?} {headers}: {answer}");
+        }
+        let mut stream = served.pki.connect(&served.address, Some(API_SERVER)).await;
+        let head =
+            format!("POST /kontiki/volumes HTTP/1.1\r\nhost: n\r\nconnection: upgrade\r\n{upgrade}{own}\r\n");
+        stream.write_all(head.as_bytes()).await.expect("sent");
+        let place = api_objects::copies::Place::parse("pvc-test_a").expect("valid");
+        let order = volume_data::orders::Message::Order(volume_data::orders::Order::AwaitIdle(place));
+        volume_data::frames::Frame::Control(order).write(&mut stream).await.expect("sent");
+        let mut answer = Vec::new();
+        stream.read_to_end(&mut answer).await.expect("the node closes the stream in order");
+        let answer = String::from_utf8_lossy(&answer);
+        assert!(answer.starts_with("HTTP/1.1 101") && answer.contains(r#"{"done":"#), "{answer}");
+        served.agent.stop().await;
+    });
+}
+
 /// Prometheus and metrics-server present the token of their service account.
 #[test]
 fn tokens_are_checked_by_the_api_server() {

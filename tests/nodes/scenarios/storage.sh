@@ -112,7 +112,7 @@ claim directory
 pod options 'volumeMounts: [{name: a, mountPath: /a}, {name: b, mountPath: /b}, {name: c, mountPath: /c}]' \
     'nodeName: server-0, volumes: [{name: a, persistentVolumeClaim: {claimName: directory}}, {name: b, secret: {secretName: disk}},
     {name: c, projected: {sources: [{secret: {name: disk}}]}}]'
-shows '*noexec*nodiratime*' on server-0 grep 'local-volume/a ' /proc/mounts
+shows '*noexec*nodiratime*' on server-0 grep 'local-volume/directory ' /proc/mounts
 shows '2' kubectl exec options -- grep -c ' /[bc] tmpfs ' /proc/mounts
 shows '* 77*' kubectl exec options -- id -G
 own=/var/lib/kubelet/pods/$(field pod/options .metadata.uid)

@@ -102,6 +102,7 @@ impl Worker {
             recorder: self.shared.recorder.clone(),
             verdicts: self.verdicts.0.clone(),
             results: self.shared.options.metrics.probe(pod, &container.name, kind),
+            pauses: self.shared.pauses.clone(),
         })
     }
 }

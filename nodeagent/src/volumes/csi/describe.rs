@@ -14,6 +14,8 @@ use crate::model::spec;
 use crate::volumes::error::CsiError;
 
 pub(super) const DIRECTORY: &str = "kubernetes.io~csi";
+/// The file beside the mount of a volume from which drivers and other tools learn what is mounted there.
+pub(super) const DATA_FILE: &str = "vol_data.json";
 
 /// A capability of a driver on a node, with the numbers of the CSI specification.
 #[derive(Clone, Copy)]
@@ -92,6 +94,20 @@ impl Source {
             .min();
         let read_only = spec["csi"]["readOnly"] == true || only_reads == Some(true);
         Source { spec, driver, handle, target, staging: Some(staging), read_only }
+    }
+
+    /// The path and the content of [`DATA_FILE`]. A block volume has none in the pod's directory.
+    pub(super) fn data(&self, node: &str) -> Option<(PathBuf, Value)> {
+        let directory = self.target.parent().filter(|_| self.spec["volumeMode"] != "Block")?;
+        let data = json!({
+            "specVolID": directory.file_name()?.to_str()?,
+            "volumeHandle": self.handle,
+            "driverName": self.driver,
+            "nodeName": node,
+            "attachmentID": values::csi::attachment_name(&self.driver, &self.handle, node),
+            "volumeLifecycleMode": if self.staging.is_some() { "Persistent" } else { "Ephemeral" },
+        });
+        Some((directory.join(DATA_FILE), data))
     }
 
     /// Empty if the volume is not staged.

@@ -35,6 +35,8 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
     let known = shared.state.get::<MountRecord>(&key)?;
     let is_ready = known.as_ref().is_some_and(MountRecord::is_ready);
     if is_ready && known.as_ref().is_some_and(|known| !known.repeats) {
+        // An earlier version has not written the file. The pod does not need it, so a full disk must not stop the pod.
+        let _ = write_data(shared, source);
         return Ok(());
     }
     let settings = shared.objects.tree(&Resource::of::<CSIDriver>(), "", &source.driver).await;
@@ -74,12 +76,22 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
     // From here on, the record of this pod stands for the staged volume.
     shared.state.put::<MountRecord>(&mounted.left_key(), None).await?;
     source.target.parent().map_or(Ok(()), directory)?;
+    write_data(shared, source).or_else(|error| if is_ready { Ok(()) } else { Err(error) })?;
     let publishing = async move { socket.call::<()>("/csi.v1.Node/NodePublishVolume", &request).await };
     guard.run_to_end(publishing).await.map_err(CsiError::Call)?;
     if !is_ready && source.changes_group(&settings, &abilities) {
         ownership::give_to_pod(&shared.recorder, &source.target, pod).await.map_err(CsiError::ChangeGroup)?;
     }
     begin(&shared.state, &key, &mut mounted, Step::Ready).await
+}
+
+fn write_data(shared: &Shared, source: &Source) -> Result<(), VolumeError> {
+    let Some((path, data)) = source.data(&shared.options.node_name) else { return Ok(()) };
+    let text = format!("{data}\n");
+    if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
+        return Ok(());
+    }
+    std::fs::write(&path, text).map_err(VolumeError::io("write", &path))
 }
 
 /// Stages a volume, and returns its new record.

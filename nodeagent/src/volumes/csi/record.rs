@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use proto::plugins::Unmount;
 use serde::{Deserialize, Serialize};
 
+use super::describe::DATA_FILE;
 use crate::plugins::registry::{STORAGE, Socket};
 use crate::request::{LONG, within};
 use crate::shared::Shared;
@@ -167,6 +168,7 @@ async fn unmount(
     driver(shared, &mounted.driver).await?.call::<()>(method, &request).await.map_err(CsiError::Call)?;
     // Only what is empty is removed. The driver may have done so, and other pods may use the parent.
     let _ = std::fs::remove_file(path);
+    let _ = std::fs::remove_file(Path::new(path).with_file_name(DATA_FILE));
     for directory in Path::new(path).ancestors().take(2) {
         let _ = std::fs::remove_dir(directory);
     }

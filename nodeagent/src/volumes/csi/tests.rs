@@ -159,6 +159,22 @@ async fn a_driver_gets_the_group_and_its_tokens_without_an_attachment() {
 }
 
 #[tokio::test]
+async fn a_volume_has_its_description_beside_its_mount_until_it_is_unpublished() {
+    let bench = Bench::new().await;
+    let _driver = Driver::start(&bench, "d", &[], json!({})).await;
+    assert_eq!(bench.set_up(&of_driver()).await, Ok(()));
+    let volumes = bench.shared.options.pod_dir("u").join("volumes");
+    let text = std::fs::read(volumes.join("kubernetes.io~csi/disk/vol_data.json")).expect("the file");
+    let data: Value = serde_json::from_slice(&text).expect("JSON");
+    let fields =
+        ["specVolID", "driverName", "nodeName", "volumeLifecycleMode"].map(|name| data[name].as_str());
+    assert_eq!(fields, ["disk", "d", "node-a", "Persistent"].map(Some));
+    assert_eq!(volumes.read_dir().expect("a list").count(), 1);
+    release(&bench.shared, "u").await.expect("released");
+    assert!(!volumes.join("kubernetes.io~csi/disk").exists());
+}
+
+#[tokio::test]
 async fn a_mounted_volume_is_published_again_only_if_its_driver_requires_that() {
     let (bench, objects) = (Bench::new().await, of_driver());
     let driver = Driver::start(&bench, "d", &[1], json!({ "requiresRepublish": true })).await;

@@ -14,9 +14,10 @@ use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Volume as Spec;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::device::judge_check;
 use self::iscsi::IscsiTarget;
 use super::error::DiskError;
-use super::{Request, Volume, VolumeError, empty_dir, mounts, ownership};
+use super::{Request, Volume, VolumeError, empty_dir, layout, mounts, ownership, volumes_dir};
 use crate::model::spec;
 use crate::shared::Shared;
 use crate::state::Record;
@@ -29,7 +30,15 @@ impl Volume for Disk {
     }
 
     fn directory(&self) -> &'static str {
-        "kubernetes.io~disk"
+        layout::EARLIER_DISKS
+    }
+
+    fn path(&self, pod_dir: &Path, volume: &Spec) -> PathBuf {
+        layout::inline(pod_dir, self.directory(), &json!(volume))
+    }
+
+    fn convert(&self, pod_dir: &Path, volume: &Spec) {
+        let _ = std::fs::remove_dir(volumes_dir(pod_dir, self.directory()).join(&volume.name));
     }
 
     fn set_up<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {

@@ -89,6 +89,12 @@ pub enum ClaimError {
     WrongMode { volume: String, mode: String, field: &'static str },
     #[error("no matching NodeSelectorTerms: the data of the volume is on another node")]
     WrongNode,
+    #[error(
+        "the volume is being moved or restored by the operation {operation}; the pod starts when that has ended"
+    )]
+    Locked { operation: String },
+    #[error("the data of the volume has just been moved or restored")]
+    Replaced,
     #[error("persistent volumes of type {kind} are not supported by this node")]
     UnsupportedType { kind: String },
 }
