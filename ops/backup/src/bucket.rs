@@ -8,6 +8,7 @@ mod route;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +18,9 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use hyper::body::Bytes;
 use object_store::buffered::BufWriter;
 use object_store::path::Path as Name;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt as _, RetryConfig, aws, azure, gcp};
+use object_store::{
+    ClientConfigKey, ObjectMeta, ObjectStore, ObjectStoreExt as _, RetryConfig, aws, azure, gcp,
+};
 use tokio::runtime::Runtime;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
@@ -56,6 +59,7 @@ pub(crate) struct Tail {
     offset: u64,
 }
 
+/// Whether a path names an object store.
 pub fn is_url(path: &Path) -> bool {
     path.to_str().and_then(|text| text.split_once("://")).is_some_and(|(scheme, _)| SCHEMES.contains(&scheme))
 }
@@ -118,6 +122,33 @@ impl Bucket {
             .iter()
             .filter_map(|one| Some((one.location.filename()?.to_owned(), one.size)))
             .collect())
+    }
+
+    /// The names of the folders directly below a prefix.
+    pub(crate) fn folders(&self, prefix: &Name) -> io::Result<Vec<String>> {
+        let listed = self.runtime.block_on(self.store.list_with_delimiter(Some(prefix))).map_err(failed)?;
+        Ok(listed.common_prefixes.iter().filter_map(|one| one.filename().map(str::to_owned)).collect())
+    }
+
+    /// The objects at any depth below a prefix.
+    pub(crate) fn below(&self, prefix: &Name) -> io::Result<Vec<ObjectMeta>> {
+        self.runtime.block_on(async { self.store.list(Some(prefix)).try_collect().await }).map_err(failed)
+    }
+
+    /// Reads an object into memory, or the part of a range that it has.
+    pub(crate) fn read(&self, name: &Name, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        let reading = async {
+            match range {
+                Some(range) => self.store.get_range(name, range).await,
+                None => self.store.get(name).await?.bytes().await,
+            }
+        };
+        self.runtime.block_on(reading).map_err(failed)
+    }
+
+    /// Removes exactly one object.
+    pub(crate) fn delete(&self, name: &Name) -> io::Result<()> {
+        self.runtime.block_on(self.store.delete(name)).map_err(failed)
     }
 
     /// The first request is not repeated for long, so that a command reports a wrong address soon.

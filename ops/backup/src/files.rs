@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 
 use command::machine;
 
-pub use crate::bucket::check_url;
-pub(crate) use crate::bucket::is_url;
 use crate::bucket::{Bucket, Tail};
+pub use crate::bucket::{check_url, is_url};
 
 /// Writes the content of a file.
 pub(crate) type Content<'a> = &'a dyn Fn(&mut dyn Write) -> io::Result<()>;

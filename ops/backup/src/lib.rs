@@ -3,6 +3,7 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `folder`, `files`, `bucket` | read and write the files of backups, in a directory or an object store |
+//! | `tree` | the same for the folders with the data of volumes |
 //! | `moment`, `history` | parse `--at`, and find the backup that contains this state |
 //! | `schedule`, `writer`, `pruning` | write the scheduled backups of a server with their archives, and remove old ones |
 //! | `request` | executes the commands that a running server receives |
@@ -21,4 +22,5 @@ mod pruning;
 pub mod request;
 pub mod schedule;
 pub mod selection;
+pub mod tree;
 mod writer;

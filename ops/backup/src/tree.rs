@@ -1,0 +1,217 @@
+//! A folder with files at any depth, which are written whole and never changed. It is in a directory or in an object store, as
+//! in [`crate::files`]. All functions block.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Component, Path, PathBuf};
+
+use command::machine;
+use hyper::body::Bytes;
+use jiff::Timestamp;
+use raft_store::Seams;
+
+use crate::bucket::Bucket;
+
+/// The folder of a directory for files that are being written. It keeps what a killed process has left.
+pub const UNFINISHED: &str = "unfinished";
+
+/// The folder. It need not exist. Paths in it are relative, and `""` is the folder itself.
+#[derive(Clone, Debug)]
+pub struct Tree(pub PathBuf);
+
+/// A file of a tree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    /// Its path in the tree.
+    pub path: String,
+    /// Its length.
+    pub bytes: u64,
+    /// When it was written, by the clock of the storage.
+    pub modified: Timestamp,
+}
+
+impl Tree {
+    /// The names of the folders directly in it, sorted.
+    pub fn folders(&self) -> io::Result<Vec<String>> {
+        let mut names = match Bucket::of(&self.0)? {
+            Some((bucket, prefix)) => bucket.folders(&prefix)?,
+            None => {
+                let folders = entries(&self.0)?.into_iter().filter(|(_, metadata)| metadata.is_dir());
+                folders.map(|(name, _)| name).collect()
+            }
+        };
+        names.sort();
+        Ok(names)
+    }
+
+    /// The files at any depth in a folder.
+    pub fn list(&self, folder: &str) -> io::Result<Vec<Listed>> {
+        let inside = |folder: &str, name: &str| format!("{folder}/{name}").trim_start_matches('/').to_owned();
+        let mut files = Vec::new();
+        if let Some((bucket, prefix)) = Bucket::of(&self.join(folder)?)? {
+            for object in bucket.below(&prefix)? {
+                let name = object.location.as_ref().strip_prefix(prefix.as_ref()).unwrap_or_default();
+                let modified =
+                    Timestamp::from_second(object.last_modified.timestamp()).unwrap_or(Timestamp::MAX);
+                files.push(Listed {
+                    path: inside(folder, name.trim_start_matches('/')),
+                    bytes: object.size,
+                    modified,
+                });
+            }
+            return Ok(files);
+        }
+        let mut open = vec![folder.to_owned()];
+        while let Some(folder) = open.pop() {
+            for (name, metadata) in entries(&self.join(&folder)?)? {
+                let modified = Timestamp::try_from(metadata.modified()?).unwrap_or(Timestamp::MAX);
+                match metadata.is_dir() {
+                    true => open.push(inside(&folder, &name)),
+                    false => {
+                        files.push(Listed { path: inside(&folder, &name), bytes: metadata.len(), modified })
+                    }
+                }
+            }
+        }
+        Ok(files)
+    }
+
+    /// Reads a file, or exactly a range of it.
+    pub fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        let path = self.join(path)?;
+        let length = range.as_ref().map(|range| range.end.saturating_sub(range.start));
+        let short = || io::Error::new(ErrorKind::UnexpectedEof, format!("{} is too short", path.display()));
+        match (Bucket::of(&path)?, range.zip(length)) {
+            (_, Some((_, 0))) => Ok(Bytes::new()),
+            (Some((bucket, name)), None) => bucket.read(&name, None),
+            (Some((bucket, name)), Some((range, length))) => Some(bucket.read(&name, Some(range))?)
+                .filter(|part| part.len() as u64 == length)
+                .ok_or_else(short),
+            (None, None) => fs::read(machine::path(&path)?).map(Bytes::from),
+            (None, Some((range, length))) => {
+                let file = File::open(machine::path(&path)?)?;
+                if range.end > file.metadata()?.len() {
+                    return Err(short());
+                }
+                let mut part = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+                file.read_exact_at(&mut part, range.start).map(|()| part.into())
+            }
+        }
+    }
+
+    /// Writes a file durably, and completely or not at all.
+    pub fn put(&self, path: &str, content: &[u8]) -> io::Result<()> {
+        let path = self.join(path)?;
+        if let Some((bucket, name)) = Bucket::of(&path)? {
+            return bucket.put(&name, content);
+        }
+        let (path, folder) = (machine::path(&path)?, self.0.join(UNFINISHED));
+        let (dir, folder) = (path.parent().unwrap_or(&path), machine::path(&folder)?);
+        let unfinished = folder.join(format!("{:016x}", Seams::system().random.next()));
+        create_durably(dir)?;
+        machine::create_directory(&folder)?;
+        let mut file = File::options().create_new(true).write(true).mode(0o600).open(&unfinished)?;
+        machine::give(&unfinished);
+        let written = file.write_all(content).and_then(|()| file.sync_all());
+        // The first error is the one to report.
+        written
+            .and_then(|()| fs::rename(&unfinished, &path))
+            .inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
+        File::open(dir)?.sync_all()
+    }
+
+    /// Removes a file durably, if it exists.
+    pub fn remove(&self, path: &str) -> io::Result<()> {
+        let path = self.join(path)?;
+        let removed = match Bucket::of(&path)? {
+            Some((bucket, name)) => bucket.delete(&name),
+            None => {
+                let path = machine::path(&path)?;
+                fs::remove_file(&path).and_then(|()| File::open(path.parent().unwrap_or(&path))?.sync_all())
+            }
+        };
+        or_default(removed)
+    }
+
+    /// Removes the folder if it has no files at any depth, and fails otherwise.
+    pub fn remove_empty(&self) -> io::Result<()> {
+        if Bucket::of(&self.0)?.is_some() {
+            return Ok(());
+        }
+        self.folders()?.iter().try_for_each(|name| Self(self.0.join(name)).remove_empty())?;
+        or_default(fs::remove_dir(machine::path(&self.0)?))
+    }
+
+    fn join(&self, path: &str) -> io::Result<PathBuf> {
+        match Path::new(path).components().all(|part| matches!(part, Component::Normal(_))) {
+            true if path.is_empty() => Ok(self.0.clone()),
+            true => Ok(self.0.join(path)),
+            false => Err(io::Error::new(ErrorKind::InvalidInput, format!("{path} is outside the folder"))),
+        }
+    }
+}
+
+/// What a directory has, without what is removed meanwhile. Links are not followed.
+fn entries(dir: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
+    let mut found = Vec::new();
+    for entry in or_default(fs::read_dir(machine::path(dir)?).map(Some))?.into_iter().flatten() {
+        let entry = entry?;
+        found.extend(entry.file_name().into_string().ok().zip(or_default(entry.metadata().map(Some))?));
+    }
+    Ok(found)
+}
+
+fn create_durably(dir: &Path) -> io::Result<()> {
+    let missing = dir.ancestors().take_while(|folder| !folder.exists()).count();
+    machine::create_directory(dir)?;
+    dir.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+}
+
+fn or_default<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_written_listed_read_and_removed_beside_the_backups_of_objects() {
+        let dir = std::env::temp_dir().join(format!("kontiki-tree-{}", std::process::id()));
+        let tree = Tree(dir.join("volumes/pvc-a"));
+        let paths = |folder| {
+            let mut paths = Vec::from_iter(tree.list(folder).unwrap().into_iter().map(|file| file.path));
+            paths.sort();
+            paths
+        };
+        assert!(paths("").is_empty());
+        tree.put("data/ab/abc", b"012345").unwrap();
+        tree.put("config", b"c").unwrap();
+        assert_eq!(paths(""), ["config", "data/ab/abc"]);
+        assert_eq!(paths("data"), ["data/ab/abc"]);
+        assert_eq!(Tree(dir.join("volumes")).folders().unwrap(), ["pvc-a"]);
+        assert!(crate::folder::list(&dir).unwrap().is_empty());
+
+        assert_eq!(tree.read("data/ab/abc", Some(2..6)).unwrap(), "2345");
+        for (path, range, kind) in [
+            ("data/ab/abc", Some(2..u64::MAX), ErrorKind::UnexpectedEof),
+            ("data/ab/other", None, ErrorKind::NotFound),
+            ("../pvc-a/config", None, ErrorKind::InvalidInput),
+            ("/config", None, ErrorKind::InvalidInput),
+        ] {
+            assert_eq!(tree.read(path, range).unwrap_err().kind(), kind, "{path}");
+        }
+
+        // A write that fails leaves nothing.
+        assert!(tree.put("data", b"a folder has this name").is_err());
+        assert!(paths(UNFINISHED).is_empty());
+        assert!(tree.remove_empty().is_err());
+        for path in ["config", "config", "data/ab/abc"] {
+            tree.remove(path).unwrap();
+        }
+        Tree(dir.clone()).remove_empty().unwrap();
+        assert!(!dir.exists());
+    }
+}
