@@ -115,6 +115,13 @@ impl Peers {
         self.member
     }
 
+    /// Returns a function that tells whether another server has answered within a time. One that has never answered counts as
+    /// silent since this call.
+    pub fn liveness(&self, within: Duration) -> impl Fn(MemberId) -> bool + Send + Sync + use<> {
+        let (contacts, began) = (self.contacts.clone(), std::time::Instant::now());
+        move |member| contacts.answered(member).unwrap_or(began).elapsed() < within
+    }
+
     /// Writes this server's number to its file. Must be called after the log has been created: a server that has a number but
     /// no log has lost its votes, and is refused.
     ///

@@ -41,6 +41,11 @@ impl Contacts {
         answers
     }
 
+    /// When a server last answered.
+    pub(crate) fn answered(&self, member: MemberId) -> Option<Instant> {
+        self.times.lock().unwrap_or_else(PoisonError::into_inner).get(&member).copied()
+    }
+
     /// The result of the last [`Self::ask`].
     pub(crate) fn last(&self) -> Vec<LastContact> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()

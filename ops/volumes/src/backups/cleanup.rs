@@ -1,0 +1,177 @@
+//! Removes expired backups from the repositories in the destination of the schedule, and the repositories of deleted volumes.
+//!
+//! The backups of objects in a directory show which servers see it. One of them cleans up each repository.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use command::failure::{Failure, Step as _};
+use jiff::Timestamp;
+use kontiki_backup::folder::{self, Backup};
+use kontiki_backup::schedule::{CONFIG_MAP, Schedule};
+use raft_store::{Interest, Key};
+use tokio::time::Instant;
+use volume_data::jobs::{PRUNE_GRACE, Task};
+use volume_data::orders::Snapshot;
+
+use super::password::Password;
+use super::repository::{Destination, Repository, SNAPSHOTS};
+use super::retention::{self, Candidate, Use};
+use super::{Kind, coverage, plan};
+use crate::context::{Context, Server};
+use crate::inventory::{State, VOLUMES, Volume};
+
+/// A cleanup reads the index of each repository, so there are only this many in the kept time.
+const SWEEPS_IN_KEPT_TIME: u32 = 8;
+const PAUSE_MIN: Duration = Duration::from_secs(15);
+const PAUSE_MAX: Duration = Duration::from_hours(24);
+/// A server that restarts often still cleans up.
+const FIRST_PAUSE_MAX: Duration = Duration::from_mins(30);
+
+/// When this process last marked the unused data of a repository; `None` once that data is deleted too.
+type Marked = BTreeMap<String, Option<Instant>>;
+
+/// One pass over a destination.
+struct Sweep<'a> {
+    context: &'a Context,
+    schedule: &'a Schedule,
+    horizon: Timestamp,
+    password: Password,
+    /// The servers that write to the same files.
+    servers: Vec<Server>,
+}
+
+/// Cleans up regularly, for as long as it is polled.
+pub(super) async fn run(context: &Context) {
+    loop {
+        let view = context.store.view();
+        let (schedule, seen) = (Schedule::of(&view).unwrap_or_default(), view.revision());
+        drop(view);
+        let changed = async {
+            let interest = Interest::Object(Key::new("configmaps", "kube-system", CONFIG_MAP));
+            if let Ok(mut watcher) = context.store.watch(interest, seen) {
+                // The schedule is read again after an error too.
+                drop(watcher.next().await);
+            }
+        };
+        tokio::select! {
+            () = changed => tokio::time::sleep(Duration::from_secs(1)).await,
+            () = follow(context, schedule) => {}
+        }
+    }
+}
+
+async fn follow(context: &Context, schedule: Option<Schedule>) {
+    let Some(schedule) = schedule else { return std::future::pending().await };
+    let pause = (schedule.keep.unsigned_abs() / SWEEPS_IN_KEPT_TIME).clamp(PAUSE_MIN, PAUSE_MAX);
+    let mut marked = Marked::new();
+    tokio::time::sleep(pause.min(FIRST_PAUSE_MAX)).await;
+    loop {
+        if let Err(failure) = sweep(context, &schedule, &mut marked).await {
+            tracing::warn!(failure = failure.summary(), "cannot remove old backups of volumes");
+        }
+        tokio::time::sleep(pause).await;
+    }
+}
+
+async fn sweep(context: &Context, schedule: &Schedule, marked: &mut Marked) -> Result<(), Failure> {
+    let Some(password) = Password::in_state(&context.state()).filter(|_| context.is_enabled()) else {
+        return Ok(());
+    };
+    let repositories = Destination::new(&schedule.directory).repositories().await?;
+    marked.retain(|volume, _| repositories.binary_search_by(|one| one.volume.cmp(volume)).is_ok());
+    if repositories.is_empty() {
+        return Ok(());
+    }
+    let (directory, cluster) = (schedule.directory.clone(), folder::cluster_of(&context.store.view()));
+    let listed = tokio::task::spawn_blocking(move || folder::list(&directory)).await;
+    let mut objects: Vec<Backup> = listed.step("cannot list the backups")??;
+    objects.retain(|backup| backup.scheduled && backup.cluster == cluster);
+    let (own, mut servers) = (context.own(), context.servers());
+    servers.retain(|server| objects.iter().any(|backup| backup.server == server.id));
+    let times = objects.iter().filter(|backup| backup.server == own.id).map(|backup| backup.time);
+    let Some(horizon) = retention::horizon(schedule, times.collect(), Timestamp::now()) else {
+        return Ok(());
+    };
+    let sweep = Sweep { context, schedule, horizon, password, servers };
+    for repository in &repositories {
+        if let Err(failure) = sweep.clean(repository, marked).await {
+            tracing::warn!(
+                volume = repository.volume,
+                failure = failure.summary(),
+                "cannot remove old backups of a volume"
+            );
+        }
+    }
+    Ok(())
+}
+
+impl Sweep<'_> {
+    async fn clean(&self, repository: &Repository, marked: &mut Marked) -> Result<(), Failure> {
+        let name = &repository.volume;
+        if self.usage(&self.context.state(), name).is_none() {
+            return Ok(());
+        }
+        let _turn = self.context.turns.take(vec![name.clone()]).await;
+        let Some(usage) = self.usage(&self.context.current().await?, name) else { return Ok(()) };
+        let files = repository.backup_files().await?;
+        if (usage != Use::Orphaned || !files.is_empty())
+            && files.iter().all(|file| file.modified >= self.horizon)
+        {
+            return Ok(());
+        }
+        // This fails for the repository of another cluster.
+        let snapshots = repository.execute(&self.password, Task::Snapshots).await?.snapshots;
+        let written: BTreeMap<String, Timestamp> =
+            files.into_iter().map(|file| (file.path, file.modified)).collect();
+        let candidate = |snapshot: &Snapshot| {
+            let written = written.get(&format!("{SNAPSHOTS}/{}", snapshot.id)).unwrap_or(&Timestamp::MAX);
+            Candidate { id: snapshot.id.clone(), time: snapshot.time.max(*written) }
+        };
+        let scheduled = snapshots.iter().filter(|snapshot| Kind::of(snapshot) == Kind::Scheduled);
+        let forget =
+            retention::expired(scheduled.map(candidate).collect(), usage, self.schedule.keep, self.horizon);
+        if usage == Use::Orphaned && forget.len() == written.len() && forget.len() == snapshots.len() {
+            return self.remove(repository, forget.is_empty()).await;
+        }
+        let is_ripe = |at: Instant| at.elapsed() > PRUNE_GRACE;
+        let next = match marked.get(name) {
+            Some(at) if forget.is_empty() && !at.is_some_and(is_ripe) => return Ok(()),
+            Some(_) if forget.is_empty() => None,
+            _ => Some(()),
+        };
+        let count = forget.len();
+        repository.execute(&self.password, Task::Prune { forget, grace: PRUNE_GRACE }).await?;
+        marked.insert(name.clone(), next.map(|()| Instant::now()));
+        tracing::info!(volume = name, count, "removed old backups of a volume");
+        Ok(())
+    }
+
+    /// Removes the repository of a deleted volume. Without a configuration, it has not shown that the password opens it.
+    async fn remove(&self, repository: &Repository, is_empty: bool) -> Result<(), Failure> {
+        let files = repository.files().await?;
+        let is_new = is_empty && files.iter().any(|file| file.modified >= self.horizon);
+        let is_opened = files.is_empty() || files.iter().any(|file| file.path == "config");
+        let is_gone = self.context.current().await?.find(VOLUMES, "", &repository.volume).is_none();
+        if is_gone && is_opened && !is_new {
+            repository.remove().await?;
+            tracing::info!(volume = repository.volume, "removed the backups of a deleted volume");
+        }
+        Ok(())
+    }
+
+    /// What a repository is needed for, if this server cleans it up.
+    fn usage(&self, state: &State, name: &str) -> Option<Use> {
+        let volume = state.find(VOLUMES, "", name).map(|entry| Volume::of(state, entry));
+        let last = volume.iter().flatten().find_map(|volume| volume.status().last);
+        let writer = last.as_ref().map(|last| &*last.server);
+        if plan::in_charge(&self.servers, name, writer, None)?.id != self.context.own().id {
+            return None;
+        }
+        let Some(volume) = volume else { return Some(Use::Orphaned) };
+        let is_here = self.servers.iter().any(|server| Some(&*server.name) == writer);
+        let is_replaced = !is_here && last.is_some_and(|last| last.time >= self.horizon);
+        let interval = coverage::interval_for(state, &volume?, &coverage::setting(state));
+        Some(interval.filter(|_| !is_replaced).map_or(Use::Former, Use::Current))
+    }
+}

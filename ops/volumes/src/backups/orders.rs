@@ -1,0 +1,190 @@
+//! Lets a node back up a group of volumes or restore one, and answers its requests to their repositories.
+
+use std::path::{Path, PathBuf};
+
+use api_objects::volume_backups::{Completed, Status};
+use command::failure::{Code, Failure};
+use futures::future::BoxFuture;
+use runtime::Severity;
+use volume_data::orders::{BackupSource, Order, Outcome, Snapshot, Target};
+use volume_data::server::{self, Rights};
+
+use super::password::Password;
+use super::repository::{Destination, Repository};
+use super::{Kind, OnProgress, coverage, plan, status};
+use crate::context::Context;
+use crate::inventory::{Node, State, Volume};
+use crate::nodes;
+
+/// One backup of a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// The directory or URL.
+    pub destination: PathBuf,
+    /// The name of the PersistentVolume that was backed up.
+    pub volume: String,
+    /// The id of the snapshot.
+    pub snapshot: String,
+}
+
+/// Backs up volumes of one node at one instant, and records a success in them. A manual backup is recorded only if it does not
+/// hide those of the schedule.
+pub fn back_up<'a>(
+    context: &'a Context,
+    group: &'a [Volume],
+    destination: &'a Path,
+    kind: Kind,
+    progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<Outcome, Failure>> {
+    Box::pin(async move {
+        let Some(first) = group.first() else { return Ok(Outcome::default()) };
+        let _turn = context.turns.take(group.iter().map(|volume| volume.name.clone()).collect()).await;
+        let node = node_of(&context.current().await?, first, group)?;
+        let folder = Destination::new(destination);
+        let repositories: Vec<Repository> =
+            group.iter().map(|volume| folder.repository(&volume.name)).collect::<Result<_, _>>()?;
+        let password = prepare(context, &repositories).await?;
+        let source = |volume: &Volume| BackupSource {
+            place: volume.place.clone(),
+            key: password.key(&volume.name),
+            tags: tags(volume, &node, kind),
+        };
+        let order = Order::Backup(group.iter().map(source).collect());
+        let outcome = serve(context, (&node, order), (&repositories, Rights::Append), progress).await?;
+        if outcome.snapshots.len() != group.len() {
+            return Err(Failure::new(Code::Other, format!("node {node} has not backed up all volumes")));
+        }
+        for warning in &outcome.warnings {
+            context.event(first, Severity::Warning, "BackupWarning", status::shortened(warning));
+        }
+        if super::destination(&context.state()).is_none_or(|scheduled| scheduled == destination) {
+            record(context, (group, &node), destination, &outcome).await;
+        }
+        Ok(outcome)
+    })
+}
+
+/// The backups of a volume as this server sees them, the oldest first.
+pub fn snapshots<'a>(
+    context: &'a Context,
+    destination: &'a Path,
+    volume: &'a str,
+) -> BoxFuture<'a, Result<Vec<Snapshot>, Failure>> {
+    Box::pin(async move {
+        let repository = Destination::new(destination).repository(volume)?;
+        if repository.backup_files().await?.is_empty() {
+            return Ok(Vec::new());
+        }
+        repository.snapshots(&Password::read(&context.client).await?.ok_or_else(Password::missing)?).await
+    })
+}
+
+/// Fills a new copy on a node from a backup. A failure with [`Code::Unavailable`] may pass.
+pub fn restore<'a>(
+    context: &'a Context,
+    source: &'a Source,
+    node: &'a str,
+    target: Target,
+    progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<Outcome, Failure>> {
+    Box::pin(async move {
+        let repository = Destination::new(&source.destination).repository(&source.volume)?;
+        let key = Password::read(&context.client).await?.ok_or_else(Password::missing)?.key(&source.volume);
+        let order = Order::Restore { target, key, snapshot: source.snapshot.clone() };
+        serve(context, (node, order), (&[repository], Rights::Read), progress).await
+    })
+}
+
+/// The name of the node that can back up these volumes now.
+fn node_of(state: &State, first: &Volume, group: &[Volume]) -> Result<String, Failure> {
+    for volume in group {
+        let is_same =
+            |now: Volume| !now.is_locked() && now.place == volume.place && now.hostname == first.hostname;
+        if !Volume::read(state, &volume.name).is_some_and(is_same) {
+            return Err(Failure::new(
+                Code::Conflict,
+                format!("{} is being moved, restored or deleted", volume.label()),
+            )
+            .fix("repeat the command when `kontiki volume list` shows no operation"));
+        }
+    }
+    match Node::of_host(state, &first.hostname) {
+        Some(Node { name, is_ready: true, space: Some(_) }) => Ok(name),
+        Some(Node { name, is_ready: true, space: None }) => {
+            Err(Failure::new(Code::Skew, format!("the agent of node {name} cannot back up volumes"))
+                .fix("upgrade it to the version of the servers"))
+        }
+        _ => Err(Failure::new(Code::Unavailable, format!("node {} is not ready", first.hostname))
+            .fix("see `kontiki status`")),
+    }
+}
+
+/// Creates what is missing of the password and the repositories.
+async fn prepare(context: &Context, repositories: &[Repository]) -> Result<Password, Failure> {
+    let password = match Password::read(&context.client).await? {
+        Some(password) => password,
+        None => {
+            for repository in repositories {
+                if !repository.backup_files().await?.is_empty() {
+                    return Err(Password::missing());
+                }
+            }
+            Password::establish(&context.client).await?
+        }
+    };
+    for repository in repositories {
+        repository.prepare(&password).await?;
+    }
+    Ok(password)
+}
+
+fn tags(volume: &Volume, node: &str, kind: Kind) -> Vec<String> {
+    let named = [("namespace", &*volume.namespace), ("claim", &*volume.claim), ("node", node)];
+    let named = named.into_iter().chain(volume.place.copy.as_deref().map(|copy| ("copy", copy)));
+    named.map(|(name, value)| format!("{name}={value}")).chain([kind.tag().to_owned()]).collect()
+}
+
+async fn serve(
+    context: &Context,
+    (node, order): (&str, Order),
+    (repositories, rights): (&[Repository], Rights),
+    progress: OnProgress<'_>,
+) -> Result<Outcome, Failure> {
+    let storages: Vec<_> = repositories.iter().map(Repository::storage).collect();
+    let stream = nodes::open_stream(context, node, order).await?;
+    server::serve(stream, &storages, rights, progress).await.map_err(|error| {
+        let node = node.to_owned();
+        match error {
+            server::Error::Stream(_) | server::Error::Closed | server::Error::Silent => {
+                nodes::Error::Unreachable { node, why: error.to_string() }.into()
+            }
+            server::Error::Failed(reason) => nodes::Error::Failed { node, reason }.into(),
+            other => Failure::new(Code::Other, other.to_string()),
+        }
+    })
+}
+
+async fn record(context: &Context, (group, node): (&[Volume], &str), destination: &Path, outcome: &Outcome) {
+    let own = context.own();
+    let is_on_same_host =
+        plan::is_on_host(&own, node) && Destination::new(destination).is_on_this_host().await;
+    for (volume, snapshot) in group.iter().zip(&outcome.snapshots) {
+        let last = Completed {
+            time: snapshot.time,
+            destination: destination.display().to_string(),
+            server: own.name.clone(),
+            is_on_same_host,
+            pause_ms: outcome.pause_ms,
+            bytes: snapshot.bytes,
+        };
+        tracing::info!(
+            volume = volume.name,
+            bytes = last.bytes,
+            pause_ms = last.pause_ms,
+            "backed up a volume"
+        );
+        let failure = volume.bound_claim(&context.state()).and_then(|claim| coverage::mistake(&claim));
+        status::write(context, volume, &|_| Status { last: Some(last.clone()), failure: failure.clone() })
+            .await;
+    }
+}

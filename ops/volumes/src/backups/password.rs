@@ -1,0 +1,90 @@
+//! The password that opens all repositories of a cluster. It is in a Secret, which is created once and never changed.
+
+use api_objects::tree::str_at;
+use api_objects::volume_backups::{SECRET, Status};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use command::failure::{Code, Failure, Step as _};
+use json_tree::{Value, json};
+use runtime::{Client, Resource, failure};
+use volume_data::orders::RepositoryKey;
+
+use crate::inventory::{PERSISTENT_VOLUMES, State};
+
+const SECRETS: Resource = Resource::namespaced("", "v1", "secrets", "Secret");
+const NAMESPACE: &str = "kube-system";
+
+/// The password.
+#[derive(Clone)]
+pub struct Password(String);
+
+impl Password {
+    /// A password from the file of the keys.
+    pub fn new(text: &str) -> Self {
+        Self(text.to_owned())
+    }
+
+    /// The password in a state whose keys decrypt its Secret.
+    pub fn in_state(state: &State) -> Option<Self> {
+        Self::of(&state.object("secrets", NAMESPACE, SECRET)?)
+    }
+
+    /// The password of a running cluster, if it has one.
+    pub async fn read(client: &Client) -> Result<Option<Self>, Failure> {
+        match client.get::<Value>(&SECRETS, NAMESPACE, SECRET).await {
+            Err(error) if failure::is_not_found(&error) => Ok(None),
+            read => {
+                let secret = read.step(&format!("cannot read the Secret {NAMESPACE}/{SECRET}"))?;
+                Self::of(&secret).map(Some).ok_or_else(Self::missing)
+            }
+        }
+    }
+
+    /// The password of a running cluster. It is created unless a volume already has backups, which a new one would not open.
+    pub async fn establish(client: &Client) -> Result<Self, Failure> {
+        if let Some(password) = Self::read(client).await? {
+            return Ok(password);
+        }
+        let volumes =
+            client.list::<Value>(&PERSISTENT_VOLUMES, "", &[]).await.step("cannot list the volumes")?;
+        if volumes.items.iter().all(|volume| Status::of(volume).last.is_none()) {
+            let mut random = [0; 32];
+            aws_lc_rs::rand::fill(&mut random).step("cannot generate a password")?;
+            let data = json!({"password": STANDARD.encode(hexadecimal(&random))});
+            let secret = json!({"metadata": {"name": SECRET}, "immutable": true, "data": data});
+            match client.create(&SECRETS, (NAMESPACE, "", ""), &secret).await {
+                Err(error) if failure::is_already_exists(&error) => {}
+                created => drop(created.step(&format!("cannot create the Secret {NAMESPACE}/{SECRET}"))?),
+            }
+        }
+        Self::read(client).await?.ok_or_else(Self::missing)
+    }
+
+    /// The text for restic.
+    pub fn text(&self) -> &str {
+        &self.0
+    }
+
+    /// The key of one repository.
+    pub(super) fn key(&self, volume: &str) -> RepositoryKey {
+        RepositoryKey::derive(&self.0, volume)
+    }
+
+    /// The failure for existing backups.
+    pub(super) fn missing() -> Failure {
+        Failure::new(Code::Conflict, "the password of the backups of volumes is missing")
+            .why(format!("there are backups, and no Secret {NAMESPACE}/{SECRET} with the key password"))
+            .fix(format!(
+                "take volumePassword from the file of `kontiki backup export-keys`, and run: kubectl -n {NAMESPACE} create secret generic {SECRET} --from-literal password=PASSWORD"
+            ))
+    }
+
+    fn of(secret: &Value) -> Option<Self> {
+        let text = String::from_utf8(STANDARD.decode(str_at(secret, "data.password")).ok()?).ok()?;
+        Some(text.trim()).filter(|text| !text.is_empty()).map(Self::new)
+    }
+}
+
+pub(super) fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

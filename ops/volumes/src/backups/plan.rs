@@ -1,0 +1,144 @@
+//! Decides when a volume is due, and which server backs it up. All servers decide the same from the same state, so they need no
+//! agreement. While they see different servers alive, a backup is made twice or late, which damages nothing.
+
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use jiff::SignedDuration;
+
+use crate::context::Server;
+
+/// The pause after a failure doubles between these. It is never longer than the interval.
+const RETRY_MIN: Duration = Duration::from_secs(10);
+const RETRY_MAX: Duration = Duration::from_mins(15);
+/// A backup that is further in the future shows that a clock is wrong, and counts as absent.
+const SKEW_MAX: SignedDuration = SignedDuration::from_mins(1);
+
+/// What a server knows about the last backups of a volume in the present destination.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Past {
+    /// The age of the one in the volume's status, by the clocks of two hosts.
+    pub(super) recorded: Option<SignedDuration>,
+    /// The time since this process began its last complete one, by a clock that does not jump.
+    pub(super) own: Option<Duration>,
+    /// How often this process has failed since, and the time since the last failure.
+    pub(super) failed: Option<(u32, Duration)>,
+}
+
+/// The time until the next backup.
+pub(super) fn next_in(interval: Duration, Past { recorded, own, failed }: Past) -> Duration {
+    let recorded = recorded.filter(|age| *age > -SKEW_MAX).map(|age| age.try_into().unwrap_or_default());
+    let regular = own.or(recorded).map_or(Duration::ZERO, |age| interval.saturating_sub(age));
+    let retry = failed.map_or(Duration::ZERO, |(count, since)| {
+        let pause = RETRY_MIN.saturating_mul(2_u32.saturating_pow(count.saturating_sub(1)));
+        pause.min(RETRY_MAX).min(interval).saturating_sub(since)
+    });
+    regular.max(retry)
+}
+
+/// The live server that works on a volume. It is `last` if possible, so that a directory keeps getting incremental backups, and
+/// not on the host of `avoided` if another one lives.
+pub(super) fn in_charge<'a>(
+    servers: &'a [Server],
+    volume: &str,
+    last: Option<&str>,
+    avoided: Option<&str>,
+) -> Option<&'a Server> {
+    servers.iter().filter(|server| server.is_live).max_by_key(|server| {
+        let is_elsewhere = !avoided.is_some_and(|node| is_on_host(server, node));
+        // The highest of these hashes stays the highest when other servers come or go.
+        let weight = digest(&SHA256, format!("{volume}/{}", server.id).as_bytes()).as_ref().to_vec();
+        (is_elsewhere, last == Some(&server.name), weight)
+    })
+}
+
+/// Whether a server runs on the host of a node. A server without a node has the name of its host.
+pub(super) fn is_on_host(server: &Server, node: &str) -> bool {
+    server.node.as_ref().unwrap_or(&server.name) == node
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// Each letter is a server with a node of that name. Capital ones are dead.
+    fn servers(letters: &str) -> Vec<Server> {
+        let server = |letter: char| {
+            let name = letter.to_ascii_lowercase().to_string();
+            Server {
+                id: format!("id-{name}"),
+                node: Some(name.clone()),
+                name,
+                is_live: letter.is_lowercase(),
+            }
+        };
+        letters.chars().map(server).collect()
+    }
+
+    fn chosen(letters: &str, volume: u32, last: Option<&str>, avoided: Option<&str>) -> String {
+        let servers = servers(letters);
+        in_charge(&servers, &format!("pvc-{volume}"), last, avoided)
+            .map(|one| one.name.clone())
+            .unwrap_or_default()
+    }
+
+    #[test]
+    fn the_last_server_stays_while_it_is_alive_and_on_another_host() {
+        for (letters, last, avoided, allowed) in [
+            ("a", None, Some("a"), "a"),
+            ("abc", Some("b"), None, "b"),
+            ("abc", Some("b"), Some("a"), "b"),
+            ("abc", Some("a"), Some("a"), "bc"),
+            ("aBc", Some("b"), Some("a"), "c"),
+            ("aBC", Some("b"), Some("a"), "a"),
+            ("ab", Some("removed"), Some("b"), "a"),
+        ] {
+            for volume in 0..20 {
+                let one = chosen(letters, volume, last, avoided);
+                assert!(!one.is_empty() && allowed.contains(&one), "{letters} {last:?} {avoided:?}: {one}");
+            }
+        }
+    }
+
+    #[test]
+    fn volumes_are_spread_and_only_those_of_a_lost_server_change_hands() {
+        let mut counts = BTreeMap::new();
+        for volume in 0..300 {
+            let first = chosen("abc", volume, None, None);
+            assert_eq!(chosen("cab", volume, None, None), first);
+            assert_eq!(chosen("abC", volume, None, None) == first, first != "c");
+            *counts.entry(first).or_insert(0) += 1;
+        }
+        assert!(counts.len() == 3 && counts.values().all(|count| *count > 70), "{counts:?}");
+    }
+
+    #[test]
+    fn a_wrong_clock_neither_stops_nor_repeats_backups() {
+        const YEAR: i64 = 365 * 86_400;
+        for (recorded, own, failed, expected) in [
+            (None, None, None, 0),
+            (Some(600), None, None, 3000),
+            (Some(YEAR), None, None, 0),
+            (Some(-5), None, None, 3600),
+            (Some(-YEAR), None, None, 0),
+            (Some(YEAR), Some(600), None, 3000),
+            (Some(-YEAR), Some(600), None, 3000),
+            (Some(0), Some(3600), None, 0),
+            (None, None, Some((1, 0)), 10),
+            (None, Some(4000), Some((3, 5)), 35),
+            (None, None, Some((u32::MAX, 0)), 900),
+            (Some(600), None, Some((1, 0)), 3000),
+        ] {
+            let past = Past {
+                recorded: recorded.map(SignedDuration::from_secs),
+                own: own.map(Duration::from_secs),
+                failed: failed.map(|(count, since)| (count, Duration::from_secs(since))),
+            };
+            assert_eq!(next_in(Duration::from_hours(1), past).as_secs(), expected, "{past:?}");
+        }
+        let failing = Past { failed: Some((9, Duration::ZERO)), ..Past::default() };
+        assert_eq!(next_in(Duration::from_mins(1), failing).as_secs(), 60);
+    }
+}

@@ -1,0 +1,265 @@
+//! The repositories in the folder `volumes` of a directory or an object store.
+
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use api_objects::directories;
+use bytes::Bytes;
+use command::failure::{Code, Failure, Step as _};
+use command::machine;
+use jiff::{SignedDuration, Timestamp};
+use kontiki_backup::files::is_url;
+use kontiki_backup::folder::failed;
+use kontiki_backup::tree::{Listed, Tree, UNFINISHED};
+use rustix::fs::StatFs;
+use volume_data::jobs::Task;
+use volume_data::orders::{Outcome, Snapshot};
+use volume_data::server;
+use volume_data::storage::{self, Storage};
+
+use super::password::Password;
+
+/// The folder of the repositories in a destination.
+const FOLDER: &str = "volumes";
+/// The folder of a repository with one file for each backup.
+pub(super) const SNAPSHOTS: &str = "snapshots";
+/// Backups of volumes leave a twentieth of a file system free, and at most this. The store and the backups of its objects may be
+/// on the same disk, and the removal of old backups needs room too.
+const RESERVE_BYTES_MAX: u64 = 2 << 30;
+/// A file that is unfinished after this time belongs to a process that was killed.
+const WRITE_MAX: SignedDuration = SignedDuration::from_hours(1);
+/// The types of NFS, SMB, CIFS, SMB2, CephFS, 9P, Lustre and AFS in `statfs`. FUSE may be a local disk.
+const NETWORK_FILE_SYSTEMS: [u32; 8] =
+    [0x6969, 0x517b, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400, 0x0102_1997, 0x0bd0_0bd0, 0x6b41_4653];
+
+/// The directory or URL of backups.
+#[derive(Clone, Debug)]
+pub struct Destination(PathBuf);
+
+/// The backups of one volume in a destination. It need not exist.
+#[derive(Clone, Debug)]
+pub struct Repository {
+    /// The name of the PersistentVolume.
+    pub volume: String,
+    tree: Tree,
+}
+
+/// A repository as workers use it.
+struct Files {
+    tree: Tree,
+    keeps_reserve: bool,
+}
+
+impl Destination {
+    /// Nothing is read yet.
+    pub fn new(path: &Path) -> Self {
+        Self(path.to_owned())
+    }
+
+    /// All repositories, by the names of their volumes.
+    pub async fn repositories(&self) -> Result<Vec<Repository>, Failure> {
+        let names = blocking(&Tree(self.0.join(FOLDER)), Tree::folders).await?;
+        Ok(names.iter().filter_map(|name| self.repository(name).ok()).collect())
+    }
+
+    /// The repository of a volume.
+    pub fn repository(&self, volume: &str) -> Result<Repository, Failure> {
+        if !directories::is_name(volume) {
+            return Err(Failure::new(Code::Usage, format!("{volume} is not the name of a built-in volume")));
+        }
+        Ok(Repository { volume: volume.to_owned(), tree: Tree(self.0.join(FOLDER).join(volume)) })
+    }
+
+    /// Whether its files are lost together with this host. In doubt, they are.
+    pub async fn is_on_this_host(&self) -> bool {
+        let is_remote = |tree: &Tree| {
+            let is_network = |found: StatFs| NETWORK_FILE_SYSTEMS.contains(&(found.f_type as u32));
+            Ok(file_system(&tree.0)?.is_none_or(is_network))
+        };
+        !blocking(&Tree(self.0.clone()), is_remote).await.unwrap_or(false)
+    }
+}
+
+impl Repository {
+    /// Its directory or URL.
+    pub fn path(&self) -> &Path {
+        &self.tree.0
+    }
+
+    /// Its backups, the oldest first.
+    pub async fn snapshots(&self, password: &Password) -> Result<Vec<Snapshot>, Failure> {
+        if self.backup_files().await?.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(self.execute(password, Task::Snapshots).await?.snapshots)
+    }
+
+    /// The file of each backup, which can be listed without the password.
+    pub async fn backup_files(&self) -> Result<Vec<Listed>, Failure> {
+        self.with_tree(|tree| tree.list(SNAPSHOTS)).await
+    }
+
+    /// All its files.
+    pub async fn files(&self) -> Result<Vec<Listed>, Failure> {
+        self.with_tree(|tree| tree.list("")).await
+    }
+
+    /// Makes it ready for a backup.
+    pub(super) async fn prepare(&self, password: &Password) -> Result<(), Failure> {
+        let storage = self.storage();
+        let is_initialized = self.with_tree(move |tree| {
+            remove_unfinished(tree)?;
+            storage::is_initialized(&*storage)
+        });
+        if !is_initialized.await? {
+            self.execute(password, Task::Init { password: password.text().to_owned() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Its files, for the worker of a node.
+    pub(super) fn storage(&self) -> Arc<dyn Storage> {
+        Arc::new(Files { tree: self.tree.clone(), keeps_reserve: true })
+    }
+
+    /// Executes a task in a worker on this host.
+    pub(super) async fn execute(&self, password: &Password, task: Task) -> Result<Outcome, Failure> {
+        let verb = match task {
+            Task::Init { .. } => "create",
+            Task::Prune { .. } => "remove backups from",
+            Task::Snapshots | Task::Verify => "read",
+        };
+        let files = Arc::new(Files { tree: self.tree.clone(), keeps_reserve: false });
+        let outcome = server::run(files, &password.key(&self.volume), task, |_| {}).await;
+        outcome.step(&format!("cannot {verb} {}", self.path().display()))
+    }
+
+    /// Removes all files. After an interruption, the password still opens the rest, and no backup lacks its data.
+    pub(super) async fn remove(&self) -> Result<(), Failure> {
+        self.with_tree(|tree| {
+            for folder in [SNAPSHOTS, "index", "data", "locks", UNFINISHED, "keys"] {
+                tree.list(folder)?.iter().try_for_each(|file| tree.remove(&file.path))?;
+            }
+            tree.remove("config").and_then(|()| tree.remove_empty())
+        })
+        .await
+    }
+
+    /// Works on its files in a thread that may block.
+    pub(super) async fn with_tree<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Tree) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        blocking(&self.tree, work).await
+    }
+}
+
+impl Storage for Files {
+    fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
+        Ok(self.tree.list(directory)?.into_iter().map(|file| (file.path, file.bytes)).collect())
+    }
+
+    fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        self.tree.read(path, range)
+    }
+
+    fn put(&self, path: &str, content: Bytes) -> io::Result<()> {
+        if self.keeps_reserve
+            && let Some(found) = file_system(&self.tree.0)?
+        {
+            let unit = u64::try_from(found.f_bsize).unwrap_or(0);
+            let (free, total) = (found.f_bavail.saturating_mul(unit), found.f_blocks.saturating_mul(unit));
+            check_room(content.len() as u64, free, total)?;
+        }
+        self.tree.put(path, &content)
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.tree.remove(path)
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    tree: &Tree,
+    work: impl FnOnce(&Tree) -> io::Result<T> + Send + 'static,
+) -> Result<T, Failure> {
+    let own = tree.clone();
+    let done = tokio::task::spawn_blocking(move || work(&own)).await;
+    done.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| failed(&tree.0, &error))
+}
+
+fn remove_unfinished(tree: &Tree) -> io::Result<()> {
+    if is_url(&tree.0) {
+        return Ok(());
+    }
+    let is_left = |file: &&Listed| Timestamp::now().duration_since(file.modified) > WRITE_MAX;
+    tree.list(UNFINISHED)?.iter().filter(is_left).try_for_each(|file| tree.remove(&file.path))
+}
+
+/// The file system that has or would get a directory; `None` for a URL.
+fn file_system(path: &Path) -> io::Result<Option<StatFs>> {
+    if is_url(path) {
+        return Ok(None);
+    }
+    let path = machine::path(path)?;
+    Ok(Some(rustix::fs::statfs(path.ancestors().find(|folder| folder.exists()).unwrap_or(&path))?))
+}
+
+/// Some file systems report no size.
+fn check_room(bytes: u64, free: u64, total: u64) -> io::Result<()> {
+    let reserve = RESERVE_BYTES_MAX.min(total / 20);
+    if total == 0 || free >= reserve + bytes {
+        return Ok(());
+    }
+    let text = format!(
+        "the destination is full: backups of volumes leave {} MiB of its disk free",
+        reserve.div_ceil(1 << 20)
+    );
+    Err(io::Error::new(ErrorKind::StorageFull, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backups_leave_a_part_of_the_disk_free() {
+        for (mebibytes, free, total, fits) in [
+            (8, 13, 100, true),
+            (8, 12, 100, false),
+            (8, 2056, 1 << 20, true),
+            (8, 2055, 1 << 20, false),
+            (8, 0, 0, true),
+        ] {
+            assert_eq!(
+                check_room(mebibytes << 20, free << 20, total << 20).is_ok(),
+                fits,
+                "{free} of {total}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn only_what_a_killed_write_has_left_and_the_files_of_restic_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let destination = Destination::new(dir.path());
+        assert!(destination.repository("../pvc-a").is_err());
+        let repository = destination.repository("pvc-a").unwrap();
+        for path in ["config", "data/ab/abc", "snapshots/d", "unfinished/new", "unfinished/old", "notes"] {
+            repository.tree.put(path, b"x").unwrap();
+        }
+        let old = std::fs::File::open(repository.path().join("unfinished/old")).unwrap();
+        old.set_modified(std::time::UNIX_EPOCH).unwrap();
+        let paths = |files: Vec<Listed>| Vec::from_iter(files.into_iter().map(|file| file.path));
+        remove_unfinished(&repository.tree).unwrap();
+        assert_eq!(paths(repository.tree.list(UNFINISHED).unwrap()), ["unfinished/new"]);
+
+        assert!(repository.remove().await.is_err());
+        assert_eq!(paths(repository.files().await.unwrap()), ["notes"]);
+        repository.tree.remove("notes").unwrap();
+        repository.remove().await.unwrap();
+        assert!(destination.repositories().await.unwrap().is_empty());
+    }
+}

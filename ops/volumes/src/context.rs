@@ -1,0 +1,151 @@
+//! What the tasks of this crate know about the server that runs them, and about the other servers.
+
+use std::sync::{Arc, OnceLock};
+
+use access::seal::Keyring;
+use apiserver::ApiServer;
+use apiserver::signing::SERVERS;
+use command::failure::{Code, Failure};
+use json_tree::Value;
+use raft_store::{Feature, MemberId, Store};
+use runtime::events::Style;
+use runtime::{Client, Recorder, Regarding, Severity};
+use tokio_util::sync::CancellationToken;
+
+use crate::inventory::{State, Volume};
+use crate::turns::Turns;
+
+/// Tells whether another server has answered this one lately.
+pub type Liveness = Arc<dyn Fn(MemberId) -> bool + Send + Sync>;
+
+/// One server with its store and its API. Clones share everything.
+#[derive(Clone)]
+pub struct Context {
+    /// The store.
+    pub store: Store,
+    /// Opens the streams to nodes.
+    pub api: ApiServer,
+    /// A client with the permissions of the administrator, whose writes succeed in every term.
+    pub client: Client,
+    /// One backup or cleanup at a time writes to the repository of a volume.
+    pub(crate) turns: Turns,
+    keyring: Arc<Keyring>,
+    is_live: Liveness,
+    /// It starts with the first event.
+    recorder: Arc<OnceLock<Recorder>>,
+    stop: CancellationToken,
+}
+
+/// A member of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Server {
+    /// The id of the member.
+    pub id: String,
+    /// The name of its node or host if no other server has it, and otherwise the id.
+    pub name: String,
+    /// Its own node.
+    pub node: Option<String>,
+    /// Whether it has answered this server lately.
+    pub is_live: bool,
+}
+
+impl Context {
+    /// `keyring` decrypts the objects in the store. Events are written until `stop`.
+    pub fn new(
+        (store, keyring): (Store, Arc<Keyring>),
+        (api, client): (ApiServer, Client),
+        is_live: Liveness,
+        stop: CancellationToken,
+    ) -> Self {
+        Self { store, api, client, turns: Turns::default(), keyring, is_live, recorder: Arc::default(), stop }
+    }
+
+    /// The objects as this server has them now.
+    pub fn state(&self) -> State {
+        State::new(self.store.view(), Some(self.keyring.clone()))
+    }
+
+    /// The objects with every write that was acknowledged before the call.
+    pub async fn current(&self) -> Result<State, Failure> {
+        let view = self.store.linearizable().await.map_err(|error| {
+            Failure::new(Code::Unavailable, "cannot read the current state of the cluster")
+                .why(error)
+                .fix("see `kontiki status`")
+        })?;
+        Ok(State::new(view, Some(self.keyring.clone())))
+    }
+
+    /// Whether all servers understand copies of volumes.
+    pub fn is_enabled(&self) -> bool {
+        self.store.has(Feature::VolumeCopies)
+    }
+
+    /// This server.
+    pub fn own(&self) -> Server {
+        let id = self.store.own_member().map(|member| member.id.to_string()).unwrap_or_default();
+        let listed = self.servers().into_iter().find(|server| server.id == id);
+        listed.unwrap_or_else(|| Server { name: id.clone(), id, node: None, is_live: true })
+    }
+
+    /// All members, with this one.
+    pub fn servers(&self) -> Vec<Server> {
+        let own = self.store.own_member().map(|member| member.id);
+        let members = self.store.members().into_iter();
+        let members = members.map(|member| (member.id, Some(member.id) == own || (self.is_live)(member.id)));
+        named(members, &self.state().object("configmaps", "kube-system", SERVERS).unwrap_or_default())
+    }
+
+    /// Records an event about the claim of a volume.
+    pub fn event(&self, volume: &Volume, severity: Severity, reason: &str, message: String) {
+        if volume.claim.is_empty() {
+            return;
+        }
+        let claim = Regarding {
+            api_version: "v1".to_owned(),
+            kind: "PersistentVolumeClaim".to_owned(),
+            namespace: volume.namespace.clone(),
+            name: volume.claim.clone(),
+            uid: volume.claim_uid.clone(),
+            resource_version: String::new(),
+        };
+        let start =
+            || Recorder::start(self.client.clone(), "kontiki-volumes", Style::Count, self.stop.clone());
+        self.recorder.get_or_init(start).event(claim, severity, reason, message);
+    }
+}
+
+/// Gives each member the names that it has published in a ConfigMap.
+fn named(members: impl Iterator<Item = (MemberId, bool)>, published: &Value) -> Vec<Server> {
+    let server = |(id, is_live): (MemberId, bool)| {
+        let id = id.to_string();
+        let entry: Value = published["data"][id.as_str()]
+            .as_str()
+            .and_then(|text| serde_json::from_str(text).ok())
+            .unwrap_or_default();
+        let node = entry["node"].as_str().map(str::to_owned);
+        let name = node.as_deref().or(entry["host"].as_str()).unwrap_or(&id).to_owned();
+        Server { id, name, node, is_live }
+    };
+    let servers: Vec<Server> = members.map(server).collect();
+    let distinct = |server: &Server| {
+        let is_shared = servers.iter().any(|other| other.name == server.name && other.id != server.id);
+        Server { name: if is_shared { &server.id } else { &server.name }.clone(), ..server.clone() }
+    };
+    servers.iter().map(distinct).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use json_tree::json;
+
+    use super::*;
+
+    #[test]
+    fn no_two_servers_have_one_name() {
+        let (node, host) = (r#"{"node": "a"}"#, r#"{"node": null, "host": "h"}"#);
+        let published = json!({"data": {"1": node, "2": host, "3": host, "4": r#"{"host": "i"}"#}});
+        let servers = named((1..=5).map(|id| (MemberId(id), true)), &published);
+        assert_eq!(Vec::from_iter(servers.iter().map(|server| &*server.name)), ["a", "2", "3", "i", "5"]);
+        assert_eq!(Vec::from_iter(servers.iter().filter_map(|server| server.node.as_deref())), ["a"]);
+    }
+}

@@ -1,0 +1,56 @@
+//! Lets the tasks of one server take turns at volumes.
+
+use std::collections::BTreeSet;
+
+use tokio::sync::watch;
+
+/// The names of the volumes that a task works on.
+#[derive(Clone, Default)]
+pub(crate) struct Turns(watch::Sender<BTreeSet<String>>);
+
+/// Other tasks wait for these volumes until it is dropped.
+pub(crate) struct Turn {
+    turns: Turns,
+    volumes: Vec<String>,
+}
+
+impl Turns {
+    /// Takes all volumes at once, so that two tasks never wait for each other.
+    pub(crate) async fn take(&self, volumes: Vec<String>) -> Turn {
+        let mut changes = self.0.subscribe();
+        let take = |taken: &mut BTreeSet<String>| {
+            let is_free = !volumes.iter().any(|volume| taken.contains(volume));
+            taken.extend(volumes.iter().filter(|_| is_free).cloned());
+            is_free
+        };
+        while !self.0.send_if_modified(take) {
+            changes.changed().await.expect("the sender is borrowed");
+        }
+        Turn { turns: self.clone(), volumes }
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.turns.0.send_modify(|taken| taken.retain(|volume| !self.volumes.contains(volume)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_task_that_waits_holds_none_of_its_volumes() {
+        let turns = Turns::default();
+        let take = |names: &str| Box::pin(turns.take(names.chars().map(String::from).collect()));
+        let first = take("ab").await;
+        let mut waiting = take("bc");
+        assert!((&mut waiting).now_or_never().is_none());
+        assert!(take("c").now_or_never().is_some());
+        drop(first);
+        assert!(waiting.now_or_never().is_some());
+    }
+}
