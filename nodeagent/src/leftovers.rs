@@ -32,6 +32,14 @@ pub async fn remove_pods(socket: &Path) -> Result<usize, RuntimeError> {
     uninstall::remove(&Cri::new(&socket.to_string_lossy()), &inventory).await
 }
 
+/// Unmounts the images of all built-in volumes, which frees their loop devices. No agent may run.
+///
+/// # Errors
+/// An image cannot be unmounted.
+pub fn unmount_volumes() -> io::Result<()> {
+    volumes::copies::unmount_all().map_err(io::Error::other)
+}
+
 /// Removes a folder of a stopped runtime, but nothing that is mounted below it. If the folder itself is a mount point or
 /// a link to another disk, it stays, empty.
 ///

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ::runtime::failure::{is_already_exists, is_not_found};
 use ::runtime::{PatchKind, Resource};
+use api_objects::copies::SPACE;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
@@ -56,6 +57,8 @@ async fn register_once(shared: &Shared, port: Option<u16>) -> Result<Node, kube:
     }
     let observation = observe(shared, port, &shared.options.pod_cidrs, false).await;
     let mut fresh = object::fresh(&shared.options, &shared.facts, &observation);
+    let space = volumes::reclaim::first_space(shared).await;
+    fresh.metadata.annotations.get_or_insert_default().insert(SPACE.to_owned(), space);
     // Without this list, the controllers would detach the mounted volumes of pods that were deleted in the meantime.
     let used = volumes::in_use(shared).map_err(|error| kube::Error::Service(error.into()))?;
     fresh.status.get_or_insert_default().volumes_in_use = Some(used).filter(|used| !used.is_empty());
@@ -81,12 +84,14 @@ async fn relabel(shared: &Shared, node: Node) -> Result<Node, kube::Error> {
     let present = node.metadata.labels.clone().unwrap_or_default();
     let missing: std::collections::BTreeMap<_, _> =
         own.into_iter().filter(|(key, value)| present.get(key) != Some(value)).collect();
-    if missing.is_empty()
-        && node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(object::MANAGED))
-    {
+    let has = |key: &str| node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(key));
+    if missing.is_empty() && has(object::MANAGED) {
         return Ok(node);
     }
-    let metadata = json!({ "labels": missing, "annotations": { object::MANAGED: "true" } });
+    let mut metadata = json!({ "labels": missing, "annotations": { object::MANAGED: "true" } });
+    if !has(SPACE) {
+        metadata["annotations"][SPACE] = volumes::reclaim::first_space(shared).await.into();
+    }
     patch(shared, "", PatchKind::Merge, &json!({ "metadata": metadata })).await
 }
 

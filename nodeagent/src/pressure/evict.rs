@@ -25,7 +25,7 @@ use crate::shared::Shared;
 use crate::usage::cgroup::Files;
 use crate::usage::disk::{Size, file_system};
 use crate::usage::machine;
-use crate::volumes::reclaim;
+use crate::volumes::copies::{deleted, room};
 
 /// Upstream's periods.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
@@ -48,6 +48,10 @@ struct Evictor<'a> {
 /// Runs until it is dropped.
 pub async fn run(shared: &Arc<Shared>, pods: &Pods) {
     pods.listed().await;
+    tokio::join!(watch_levels(shared, pods), super::volumes::run(shared, pods));
+}
+
+async fn watch_levels(shared: &Arc<Shared>, pods: &Pods) {
     let mut guard =
         Evictor { shared, pods, history: History::default(), images: Collector::default(), images_dir: None };
     let mut collected: Option<Instant> = None;
@@ -101,7 +105,8 @@ impl Evictor<'_> {
         futures::future::join_all(evictions.collect::<Vec<_>>()).await;
     }
 
-    /// Gives up the data of deleted volumes before the node reports pressure, but not for a shortage of another disk.
+    /// Gives up the data of deleted volumes before the node reports pressure, or a store refuses writes, but not for a
+    /// shortage of another disk.
     async fn make_room(&self) {
         let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
         let is_short = |path: &Path| {
@@ -111,9 +116,9 @@ impl Evictor<'_> {
             if self.images_dir.as_deref().is_some_and(|images| device(images) == device(path)) {
                 levels.extend([(Signal::ImageSpace, space), (Signal::ImageInodes, inodes)]);
             }
-            plan::is_short(&levels, &self.shared.options.kubelet)
+            disk.available < room::STORE_BYTES || plan::is_short(&levels, &self.shared.options.kubelet)
         };
-        if let Err(error) = reclaim::make_room(self.shared, is_short).await {
+        if let Err(error) = deleted::make_room(self.shared, "disk pressure", is_short).await {
             tracing::warn!(%error, "failed to remove the data of deleted volumes");
         }
     }

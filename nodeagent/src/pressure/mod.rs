@@ -8,3 +8,4 @@ mod images;
 pub mod plan;
 pub mod shutdown;
 mod storage;
+mod volumes;

@@ -1,18 +1,43 @@
-//! `/stats/summary`.
+//! `/stats/summary`, and the metrics of volumes.
 //!
-//! Upstream: `pkg/kubelet/server/stats`.
+//! Upstream: `pkg/kubelet/server/stats`, `pkg/kubelet/metrics/collectors`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use values::metrics::{Text, label};
 
 use super::extract::Agent;
 use super::query::Query;
 use super::reply::{Refusal, json};
 use super::summary::{self, Details, Images};
 use crate::container::NODE_LABEL;
+use crate::model::spec;
 use crate::runtime::RuntimeError;
 use crate::shared::Shared;
-use crate::usage::disk::Size;
+use crate::usage::disk::{FileSystem, Size, file_system};
+use crate::volumes;
+
+/// Time after which the metrics go without the volumes, because a file server does not answer.
+const VOLUMES_MAX: Duration = Duration::from_secs(3);
+
+type Figure = fn(&FileSystem) -> u64;
+
+/// The metrics of a claim: the end of the name, the help, and the value.
+const FAMILIES: [(&str, &str, Figure); 6] = [
+    ("capacity_bytes", "Capacity of the volume in bytes.", |disk| disk.capacity),
+    ("available_bytes", "Bytes that can still be written to the volume.", |disk| disk.available),
+    ("used_bytes", "Bytes that are used in the volume.", |disk| disk.used),
+    ("inodes", "Number of inodes that the volume can have.", |disk| disk.inodes),
+    ("inodes_free", "Number of free inodes in the volume.", |disk| disk.inodes_free),
+    ("inodes_used", "Number of used inodes in the volume.", |disk| {
+        disk.inodes.saturating_sub(disk.inodes_free)
+    }),
+];
 
 /// Returns the usage of the node and its pods. `only_cpu_and_memory=true` leaves out what takes longer to read.
 pub async fn summary(State(agent): State<Agent>, query: Query) -> Result<Response, Refusal> {
@@ -30,6 +55,46 @@ pub async fn summary(State(agent): State<Agent>, query: Query) -> Result<Respons
     let failed =
         || Refusal::new(http::StatusCode::INTERNAL_SERVER_ERROR, "cannot read the usage of the node");
     summary.as_ref().map(json).ok_or_else(failed)
+}
+
+/// Writes `kubelet_volume_stats_*` for the claims of the running pods.
+pub async fn write_volumes(agent: &Agent, text: &mut Text) {
+    let running = agent.pods.active().into_iter().filter(|(_, observed)| observed.running().next().is_some());
+    let (shared, pods) = (Arc::clone(&agent.shared), Vec::from_iter(running.map(|(pod, _)| pod)));
+    let read = async {
+        // At most one thread waits for a file server.
+        let guard = agent.shared.locks.lock("volume-stats").await;
+        guard.run_to_end(async { tokio::task::spawn_blocking(move || claims(&shared, &pods)).await }).await
+    };
+    let Ok(Ok(claims)) = tokio::time::timeout(VOLUMES_MAX, read).await else { return };
+    for (name, help, figure) in FAMILIES.iter().filter(|_| !claims.is_empty()) {
+        let name = format!("kubelet_volume_stats_{name}");
+        text.family(&name, "gauge", help);
+        claims.iter().for_each(|(labels, disk)| text.sample(&name, labels, figure(disk)));
+    }
+}
+
+/// The figures of each claim, by its labels. A volume without figures of its own has those of its file system.
+fn claims(shared: &Shared, pods: &[Arc<Pod>]) -> BTreeMap<String, FileSystem> {
+    let mut claims = BTreeMap::new();
+    for pod in pods {
+        let pod_dir = shared.options.pod_dir(spec::uid(pod));
+        let is_claim =
+            |volume: &&Volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
+        for volume in spec::needed_volumes(pod).filter(is_claim) {
+            let Some(path) = volumes::path(&pod_dir, volume) else { continue };
+            let is_built_in = || volumes::place(&pod_dir, &volume.name).is_some();
+            let figures = summary::known_figures(shared.options.metrics.sizes(), &pod_dir, volume, &path)
+                .or_else(|| file_system(&path).filter(|_| path.is_dir() && !is_built_in()));
+            let claim = label("persistentvolumeclaim", &volumes::claim_name(pod, volume));
+            claims.extend(
+                figures.map(|figures| {
+                    (format!("{},{claim}", label("namespace", spec::namespace(pod))), figures)
+                }),
+            );
+        }
+    }
+    claims
 }
 
 /// Asks the runtime about disks.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Instant;
 
+use api_objects::directories::ROOT;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Volume;
@@ -15,7 +16,7 @@ use crate::Options;
 use crate::cgroups::Cgroups;
 use crate::model::spec;
 use crate::usage::cgroup::{Memory, Pressure};
-use crate::usage::disk::{FileSystem, Size, Sizes, file_system};
+use crate::usage::disk::{FileSystem, Size, Sizes, VolumeUse, file_system};
 use crate::usage::machine;
 use crate::usage::measure::{CgroupUsage, PodUsage, Snapshot, Source};
 use crate::usage::network::{self, Traffic};
@@ -226,7 +227,7 @@ impl<'a> Disks<'a> {
         let is_own = |volume: &&Volume| volume.host_path.is_none() && volume.image.is_none();
         for volume in spec::spec(usage.pod).volumes.iter().flatten().filter(is_own) {
             let Some(path) = volumes::path(&pod_dir, volume) else { continue };
-            let reported = self.details.sizes.reported(&path, Instant::now());
+            let reported = known_figures(self.details.sizes, &pod_dir, volume, &path);
             let size = reported.is_none().then(|| self.details.sizes.of(&path, Instant::now())).flatten();
             let mut stats =
                 if reported.is_some() { self.whole(reported) } else { self.part(file_system(&path), size) };
@@ -254,6 +255,25 @@ impl<'a> Disks<'a> {
         }
         pod["ephemeral-storage"] = self.part(self.node, Some(total));
     }
+}
+
+/// The figures of a volume that need no walk through its files: those of its driver, of its image, or of the last
+/// measurement of a built-in directory, whose capacity is the size of its claim.
+pub fn known_figures(sizes: &Sizes, pod_dir: &Path, volume: &Volume, path: &Path) -> Option<FileSystem> {
+    let Some(place) = volumes::place(pod_dir, &volume.name) else {
+        return sizes.reported(path, Instant::now());
+    };
+    if volumes::copies::has_image(&place) {
+        return file_system(&Path::new(ROOT).join(place.files()));
+    }
+    let (VolumeUse { used, size }, disk) = (*sizes.volumes()?.get(&place)?, file_system(path)?);
+    Some(FileSystem {
+        capacity: size?,
+        available: size?.saturating_sub(used.bytes).min(disk.available),
+        used: used.bytes,
+        inodes: disk.inodes_free + used.inodes,
+        inodes_free: disk.inodes_free,
+    })
 }
 
 /// Removes unknown values, which upstream leaves out.

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use api_objects::copies::Place;
 
 use crate::tree::{self, Visitor, WalkEntry};
 
@@ -32,6 +34,14 @@ pub struct Size {
     pub inodes: u64,
 }
 
+/// A built-in volume that is a plain directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VolumeUse {
+    pub used: Size,
+    /// The size of the volume in bytes, if it is known.
+    pub size: Option<u64>,
+}
+
 impl Size {
     pub fn plus(self, other: Size) -> Size {
         Size { bytes: self.bytes + other.bytes, inodes: self.inodes + other.inodes }
@@ -56,9 +66,20 @@ pub struct Sizes {
     counted: Mutex<BTreeMap<PathBuf, (Instant, Option<Size>)>>,
     /// What storage drivers have said about their volumes.
     reported: Mutex<BTreeMap<PathBuf, (Instant, FileSystem)>>,
+    volumes: Mutex<Option<Arc<BTreeMap<Place, VolumeUse>>>>,
 }
 
 impl Sizes {
+    /// Stores the use of all built-in volumes that are directories.
+    pub fn set_volumes(&self, volumes: BTreeMap<Place, VolumeUse>) {
+        *self.volumes.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(volumes));
+    }
+
+    /// The use of the built-in volumes that are directories; `None` until all have been measured.
+    pub fn volumes(&self) -> Option<Arc<BTreeMap<Place, VolumeUse>>> {
+        self.volumes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Stores the figures that a storage driver has given for the volume at `path`.
     pub fn report(&self, path: &Path, figures: FileSystem, now: Instant) {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);

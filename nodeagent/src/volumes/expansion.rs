@@ -3,7 +3,8 @@
 //! Upstream: `pkg/volume/util/operationexecutor`.
 
 use ::runtime::{PatchKind, Resource};
-use api_objects::directories::annotation;
+use api_objects::copies::Place;
+use api_objects::directories::{self, annotation};
 use api_objects::tree::{list_at, str_at, strings_at};
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -11,9 +12,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use values::quantity;
 
 use super::error::{ExpansionError, FailureKind};
-use super::{Request, VolumeError, empty_dir};
+use super::{Request, VolumeError, copies, empty_dir};
 use crate::events::Severity;
 use crate::request::{LONG, within};
+use crate::shared::Shared;
 
 const ERROR: &str = "NodeResizeError";
 /// The conditions of a claim that end with the expansion.
@@ -62,6 +64,33 @@ pub(super) async fn if_due<F: Future<Output = Result<(), ExpansionError>>>(
     Ok(())
 }
 
+/// Enlarges the copy of a built-in volume that a pod has mounted, if that is due. The caller does not hold its lock.
+pub(super) async fn of_copy(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
+    let Some(place) = Place::of(volume).filter(|place| place.copy.is_some()) else { return Ok(()) };
+    if_due(request, (claim, volume), |bytes| grow_copy(request.context.shared, &place, volume, bytes)).await
+}
+
+/// The same without a pod. A node may read only the claims of its pods, and the others grow with their next mount.
+pub(super) async fn of_requested(shared: &Shared, place: &Place, volume: &Value) -> Result<(), VolumeError> {
+    let [namespace, name] =
+        ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
+    let claim = shared.objects.required(&Resource::of::<PersistentVolumeClaim>(), namespace, name).await?;
+    let is_bound = str_at(&claim, "metadata.uid") == directories::claim_uid(volume);
+    let Some(due) = due(&claim, volume, None).filter(|_| is_bound) else { return Ok(()) };
+    grow_copy(shared, place, volume, quantity::whole(due.size).unwrap_or_default()).await?;
+    Ok(report(shared, &claim, completed(&claim, due)).await.map(drop)?)
+}
+
+async fn grow_copy(shared: &Shared, place: &Place, volume: &Value, bytes: i64) -> Result<(), ExpansionError> {
+    // A pod can work with the present size, so no failure keeps it from starting.
+    let failed = |message| ExpansionError::Failed { kind: FailureKind::InUse, message };
+    let bytes = u64::try_from(bytes).unwrap_or(0);
+    if bytes > api_objects::copies::bytes(volume) {
+        return Err(failed("the volume does not have the new size yet".to_owned()));
+    }
+    copies::lock(shared, place).await.grow(bytes).await.map_err(|error| failed(error.to_string()))
+}
+
 /// `on_node` is the size in bytes that a volume with ReadWriteMany has on this node.
 fn due<'a>(claim: &'a Value, volume: &'a Value, on_node: Option<i64>) -> Option<Due<'a>> {
     let [reported, allocated] =
@@ -90,23 +119,26 @@ async fn expand<F: Future<Output = Result<(), ExpansionError>>>(
     let mut claim = claim.clone();
     if phase(&claim) == "NodeResizePending" {
         let status = json!({ "allocatedResourceStatuses": { "storage": "NodeResizeInProgress" } });
-        claim["metadata"]["resourceVersion"] = report(request, &claim, status).await?.into();
+        claim["metadata"]["resourceVersion"] = report(request.context.shared, &claim, status).await?.into();
     }
     if let Err(error) = grow(quantity::whole(due.size).unwrap_or_default()).await {
         if let Some(status) = failed(&claim, due, &error, &Time(request.context.now)) {
-            report(request, &claim, status).await?;
+            report(request.context.shared, &claim, status).await?;
         }
         return Err(error);
     }
     if due.is_reported {
-        let others = conditions_without(&claim, &CONDITIONS);
-        let status = json!({ "capacity": { "storage": due.size }, "conditions": others, "allocatedResourceStatuses": null });
-        report(request, &claim, status).await?;
+        report(request.context.shared, &claim, completed(&claim, due)).await?;
     }
     let text =
         format!("MountVolume.NodeExpandVolume succeeded for volume {:?}", str_at(&claim, "spec.volumeName"));
     request.context.shared.recorder.pod(request.pod, Severity::Normal, "FileSystemResizeSuccessful", text);
     Ok(())
+}
+
+fn completed(claim: &Value, due: Due<'_>) -> Value {
+    let others = conditions_without(claim, &CONDITIONS);
+    json!({ "capacity": { "storage": due.size }, "conditions": others, "allocatedResourceStatuses": null })
 }
 
 /// The change of the claim's status after a failure. `None` if it has nothing new to say.
@@ -140,11 +172,11 @@ fn conditions_without<'a>(claim: &'a Value, kinds: &[&str]) -> Vec<&'a Value> {
 }
 
 /// Changes the status of a claim unless another client has changed the claim. Returns its new resource version.
-async fn report(request: Request<'_>, claim: &Value, status: Value) -> Result<String, ExpansionError> {
+async fn report(shared: &Shared, claim: &Value, status: Value) -> Result<String, ExpansionError> {
     let patch =
         json!({ "metadata": { "resourceVersion": claim["metadata"]["resourceVersion"] }, "status": status });
     let place = (str_at(claim, "metadata.namespace"), str_at(claim, "metadata.name"), "status");
-    let (client, claims) = (request.context.shared.objects.client(), Resource::of::<PersistentVolumeClaim>());
+    let (client, claims) = (shared.objects.client(), Resource::of::<PersistentVolumeClaim>());
     let written = within(LONG, client.patch(&claims, place, PatchKind::Merge, &patch)).await;
     written
         .map(|claim| claim.metadata.resource_version)

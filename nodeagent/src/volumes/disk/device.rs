@@ -3,7 +3,7 @@
 //! Upstream: `k8s.io/mount-utils`.
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags};
@@ -161,7 +161,12 @@ async fn check(device: &str) -> Result<(), DiskError> {
     command.args(["-a", device]).stdin(Stdio::null());
     // A repair has no time limit, and continues when the pod ends. The device is busy until then.
     let ended = tokio::spawn(async move { command.output().await }).await;
-    let output = match ended.unwrap_or_else(|error| Err(error.into())) {
+    judge_check(device, ended.unwrap_or_else(|error| Err(error.into())))
+}
+
+/// Decides from the result of fsck whether a file system may be mounted.
+pub fn judge_check(device: &str, ended: std::io::Result<Output>) -> Result<(), DiskError> {
+    let output = match ended {
         Ok(output) => output,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             tracing::warn!(device, "fsck is not installed, mounting a file system without a check");

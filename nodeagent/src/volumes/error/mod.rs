@@ -1,5 +1,6 @@
 //! The errors of all volume types. They are below the types, which all return a [`VolumeError`].
 
+mod copies;
 mod csi;
 mod disk;
 mod sources;
@@ -8,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ::runtime::failure;
 
+pub use self::copies::CopyError;
 pub use self::csi::CsiError;
 pub use self::disk::DiskError;
 pub use self::sources::{
@@ -47,6 +49,8 @@ pub enum VolumeError {
     /// The agent cannot tell whether another pod uses the volume.
     #[error("cannot list the pods of the node: {}", failure::message(.0))]
     ListPods(Box<kube::Error>),
+    #[error(transparent)]
+    Copy(#[from] CopyError),
     #[error(transparent)]
     Csi(#[from] CsiError),
     #[error(transparent)]

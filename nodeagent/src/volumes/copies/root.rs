@@ -1,7 +1,7 @@
-//! The directories of provisioned volumes on this node, and those of deleted ones. All functions block.
+//! The names of the directories of copies on this node, and of deleted ones. All functions block.
 //!
-//! A deleted volume is the directory `.deleted.NAME.OWNER.SECOND` beside the others. Each change is therefore one rename,
-//! which survives a crash as a whole and needs no new inode on a full disk.
+//! A deleted copy is the directory `.deleted.NAME.OWNER.SECOND` beside the others, and a retired one is `.retired.NAME.SECOND`.
+//! Each change is therefore one rename, which survives a crash as a whole and needs no new inode on a full disk.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -9,10 +9,12 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use api_objects::copies::Place;
 use api_objects::directories::{self, USED};
 use json_tree::Value;
 
 const DELETED: &str = ".deleted.";
+const RETIRED: &str = ".retired.";
 /// The prefix of a directory whose files are being removed. It never comes back.
 const REMOVED: &str = ".removed.";
 
@@ -23,25 +25,38 @@ static RENAMING: Mutex<()> = Mutex::new(());
 #[derive(Clone, Copy)]
 pub(super) struct VolumeRoot<'a>(pub(super) &'a Path);
 
-/// The data of a deleted volume. The oldest is the least.
+/// The data of a deleted volume, or a copy that its volume no longer names. The oldest is the least.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct DeletedVolume {
+pub struct DeletedVolume {
     /// The second in which it was set aside.
-    pub(super) since: i64,
-    pub(super) name: String,
-    pub(super) owner: String,
+    pub since: i64,
+    pub place: Place,
+    /// `None` for a retired copy.
+    pub owner: Option<String>,
 }
 
 impl DeletedVolume {
     fn parse(file: &str) -> Option<Self> {
-        let parts: Vec<&str> = file.strip_prefix(DELETED)?.split('.').collect();
-        let [name, owner, since] = parts[..] else { return None };
-        let deleted = Self { since: since.parse().ok()?, name: name.to_owned(), owner: owner.to_owned() };
-        directories::is_name(name).then_some(deleted)
+        let (rest, since) = file.rsplit_once('.')?;
+        let (name, owner) = match rest.strip_prefix(RETIRED) {
+            Some(name) => (name, None),
+            None => rest.strip_prefix(DELETED)?.split_once('.').map(|(name, owner)| (name, Some(owner)))?,
+        };
+        Some(Self { since: since.parse().ok()?, place: Place::parse(name)?, owner: owner.map(str::to_owned) })
     }
 
-    fn file(&self, prefix: &str) -> String {
-        format!("{prefix}{}.{}.{}", self.name, self.owner, self.since)
+    /// The name of its directory.
+    pub fn file(&self) -> String {
+        let (name, since) = (self.place.directory(), self.since);
+        match &self.owner {
+            Some(owner) => format!("{DELETED}{name}.{owner}.{since}"),
+            None => format!("{RETIRED}{name}.{since}"),
+        }
+    }
+
+    /// Whether the volume may have this data, if it names the place.
+    pub(super) fn may_go_to(&self, volume: &Value) -> bool {
+        self.owner.as_ref().is_none_or(|owner| directories::may_have(volume, owner))
     }
 }
 
@@ -54,7 +69,15 @@ impl VolumeRoot<'_> {
         Ok(deleted)
     }
 
-    /// The directory to mount for a volume: the present one, the deleted one, or a new one if the volume never had data.
+    /// The copies that are neither deleted nor retired.
+    pub(super) fn places(self) -> io::Result<Vec<Place>> {
+        let mut places: Vec<Place> = self.files()?.iter().filter_map(|file| Place::parse(file)).collect();
+        places.sort();
+        Ok(places)
+    }
+
+    /// The directory to mount for a volume of the type hostPath: the present one, the deleted one, or a new one if the volume
+    /// never had data.
     pub(super) fn open(self, name: &str, volume: &Value) -> io::Result<PathBuf> {
         let (_held, path) = (renaming(), self.0.join(name));
         if !self.bring_back(name, volume)? {
@@ -66,10 +89,12 @@ impl VolumeRoot<'_> {
             fs::create_dir_all(&path)?;
             fs::set_permissions(&path, Permissions::from_mode(0o755))?;
         }
-        if path.read_dir()?.next().is_none() {
-            self.open_to_all(&path)?;
-        }
-        Ok(path)
+        self.open_if_empty(&path).map(|()| path)
+    }
+
+    /// Lets every user of a pod write to a directory without files.
+    pub(super) fn open_if_empty(self, path: &Path) -> io::Result<()> {
+        if path.read_dir()?.next().is_none() { self.open_to_all(path) } else { Ok(()) }
     }
 
     /// Lets every user of a pod write to a directory that only root can write, as earlier versions created them. One whose
@@ -85,10 +110,10 @@ impl VolumeRoot<'_> {
         self.sync()
     }
 
-    /// Gives a volume its deleted directory back, unless it has one.
-    pub(super) fn take_back(self, name: &str, volume: &Value) -> io::Result<()> {
+    /// Gives a volume its deleted or retired directory back, unless it has one. Returns whether it has one afterwards.
+    pub(super) fn take_back(self, name: &str, volume: &Value) -> io::Result<bool> {
         let _held = renaming();
-        self.bring_back(name, volume).map(drop)
+        self.bring_back(name, volume)
     }
 
     /// Renames the directory of a volume. If no pod has needed it since an earlier deletion, its time begins again.
@@ -98,20 +123,31 @@ impl VolumeRoot<'_> {
             return Ok(());
         }
         let owner = Some(directories::owner(volume)).filter(|owner| directories::is_plain(owner));
-        let deleted =
-            DeletedVolume { since: now, name: name.to_owned(), owner: owner.unwrap_or("unknown").to_owned() };
-        self.rename(name, &deleted.file(DELETED))
+        let place = Place::parse(name).ok_or(io::ErrorKind::InvalidInput)?;
+        let deleted = DeletedVolume { since: now, place, owner: Some(owner.unwrap_or("unknown").to_owned()) };
+        self.rename(name, &deleted.file())
     }
 
-    /// Removes the files of a deleted volume, unless it has been taken back.
-    pub(super) fn remove(self, deleted: &DeletedVolume) -> io::Result<()> {
-        let held = renaming();
-        match self.rename(&deleted.file(DELETED), &deleted.file(REMOVED)) {
+    /// Renames the directory of a copy that its volume no longer names.
+    pub(super) fn retire(self, place: &Place, now: i64) -> io::Result<()> {
+        let _held = renaming();
+        self.rename(
+            &place.directory(),
+            &DeletedVolume { since: now, place: place.clone(), owner: None }.file(),
+        )
+    }
+
+    /// Removes a directory in which nothing is mounted, unless it is gone or has been taken back.
+    pub(super) fn remove(self, file: &str) -> io::Result<()> {
+        let (held, removed) = (renaming(), format!("{REMOVED}{}", jiff::Timestamp::now().as_nanosecond()));
+        match self.rename(file, &removed) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             renamed => renamed?,
         }
         drop(held);
-        crate::tree::remove(&self.0.join(deleted.file(REMOVED)))
+        crate::tree::remove(&self.0.join(removed))?;
+        // Some file systems report the space as free only after a commit.
+        self.sync()
     }
 
     /// Completes removals that were interrupted.
@@ -126,13 +162,12 @@ impl VolumeRoot<'_> {
         if self.0.join(name).try_exists()? {
             return Ok(true);
         }
-        let is_its =
-            |deleted: &DeletedVolume| deleted.name == name && directories::may_have(volume, &deleted.owner);
+        let is_its = |deleted: &DeletedVolume| deleted.place.directory() == name && deleted.may_go_to(volume);
         let Some(deleted) = self.deleted()?.into_iter().rfind(is_its) else { return Ok(false) };
-        self.rename(&deleted.file(DELETED), name).map(|()| true)
+        self.rename(&deleted.file(), name).map(|()| true)
     }
 
-    fn rename(self, from: &str, to: &str) -> io::Result<()> {
+    pub(super) fn rename(self, from: &str, to: &str) -> io::Result<()> {
         fs::rename(self.0.join(from), self.0.join(to))?;
         self.sync()
     }
@@ -141,7 +176,7 @@ impl VolumeRoot<'_> {
         fs::File::open(self.0)?.sync_all()
     }
 
-    fn files(self) -> io::Result<Vec<String>> {
+    pub(super) fn files(self) -> io::Result<Vec<String>> {
         match self.0.read_dir() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
@@ -186,15 +221,16 @@ mod tests {
         // The claim is undeleted and deleted again before a pod has used it.
         directories::pass_on(&mut undeleted, "second");
         root.set_aside("pvc-a", &undeleted, 9).unwrap();
-        let deleted = DeletedVolume { since: 9, name: "pvc-a".into(), owner: "a".into() };
+        let deleted =
+            DeletedVolume { since: 9, place: Place::parse("pvc-a").unwrap(), owner: Some("a".into()) };
         assert_eq!(root.deleted().unwrap(), std::slice::from_ref(&deleted));
         directories::pass_on(&mut undeleted, "third");
         assert_eq!(read(root, &undeleted), "precious");
-        root.remove(&deleted).unwrap();
+        root.remove(&deleted.file()).unwrap();
         assert_eq!(read(root, &undeleted), "precious");
 
         root.set_aside("pvc-a", &undeleted, 9).unwrap();
-        root.remove(&deleted).unwrap();
+        root.remove(&deleted.file()).unwrap();
         assert!(read(root, &undeleted).ends_with("kubectl annotate pv pvc-a kontiki.local/used-"));
         assert!(root.files().unwrap().is_empty());
     }

@@ -1,0 +1,342 @@
+//! The data of the built-in volumes on this node: creates, mounts, enlarges and removes their copies. `api_objects::copies`
+//! describes which copy a volume names.
+//!
+//! Each change needs the lock of the copy, and runs to its end even if the caller is cancelled. This module never asks whether
+//! a pod may have a copy. It only refuses to remove one that a pod has ever had, and to replace a missing one by an empty one.
+
+pub mod deleted;
+mod directory;
+mod geometry;
+mod image;
+mod leases;
+pub mod room;
+mod root;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use api_objects::copies::{self, FILE_SYSTEM, FIRST, Place, Space};
+use api_objects::directories::{ROOT, USED, annotation};
+use api_objects::tree::str_at;
+use futures::FutureExt as _;
+use jiff::Timestamp;
+use json_tree::Value;
+use k8s_openapi::api::core::v1::Pod;
+use values::mountinfo;
+
+pub use self::directory::Opened;
+use self::directory::{Blueprint, CopyDirectory, HOST_SCRATCH, NEW, Stage};
+use self::room::{Gauge, Room};
+use self::root::VolumeRoot;
+use super::error::CopyError;
+use super::{VolumeError, ownership};
+use crate::locks::KeyedGuard;
+use crate::shared::Shared;
+
+/// The name of the lock that is held from a look at the free space to the allocation that follows from it.
+const ALLOCATION: &str = "copies";
+
+/// The lock of a copy, which need not exist.
+pub struct CopyLock<'a> {
+    shared: &'a Shared,
+    directory: CopyDirectory,
+    guard: KeyedGuard,
+}
+
+/// A copy on this node.
+#[derive(Clone, Debug)]
+pub struct Listed {
+    pub place: Place,
+    pub is_complete: bool,
+    /// `None` for a plain directory.
+    pub image: Option<ListedImage>,
+}
+
+/// The image of a copy.
+#[derive(Clone, Copy, Debug)]
+pub struct ListedImage {
+    /// The size of its volume.
+    pub size: u64,
+    /// The bytes that are not allocated, because it has been deleted before.
+    pub holes: u64,
+}
+
+/// Waits for the lock of a copy. A task must not take it twice.
+pub async fn lock<'a>(shared: &'a Shared, place: &Place) -> CopyLock<'a> {
+    let guard = shared.locks.lock(&format!("{ALLOCATION}/{}", place.directory())).await;
+    CopyLock { shared, directory: directory(&shared.options.pods_dir, place.clone()), guard }
+}
+
+impl CopyLock<'_> {
+    /// Returns the directory to mount into a pod. The caller keeps the lock until that mount exists. `writer` is the pod,
+    /// unless it only reads.
+    pub async fn open_for_pod(&self, volume: &Value, writer: Option<&Pod>) -> Result<PathBuf, VolumeError> {
+        let (path, own) = (self.directory.files(), volume.clone());
+        if self.directory.place.copy.is_some() {
+            self.provide(volume).await?;
+        } else {
+            let open = move |copy: &CopyDirectory| {
+                copy.root().open(&copy.place.volume, &own).map_err(VolumeError::io("open", &copy.files()))
+            };
+            self.run(open).await?;
+        }
+        let is_for_user = writer.is_some_and(ownership::names_user);
+        let opened = self.run(move |copy| {
+            let opened = if is_for_user { copy.root().open_to_all(&copy.files()) } else { Ok(()) };
+            opened.and_then(|()| copy.files().metadata()).map_err(VolumeError::io("open", &copy.files()))
+        });
+        // An application that has restricted its directory may depend on the permissions in it.
+        let is_open_to_all = opened.await?.mode() & 0o002 != 0;
+        if let Some(pod) = writer.filter(|_| is_open_to_all) {
+            ownership::give_to_pod(&self.shared.recorder, &path, pod)
+                .await
+                .map_err(VolumeError::io("change the group of", &path))?;
+        }
+        Ok(path)
+    }
+
+    /// Mounts the present copy, the deleted one, or a new one if the volume never had data.
+    async fn provide(&self, volume: &Value) -> Result<(), VolumeError> {
+        let own = volume.clone();
+        let stage = self.run(move |copy| {
+            let taken = copy.root().take_back(&copy.place.directory(), &own);
+            taken.map_err(VolumeError::io("open", &copy.path())).and_then(|_| copy.stage())
+        });
+        let (place, bytes) = (&self.directory.place, copies::bytes(volume));
+        match stage.await? {
+            Stage::Absent if place.copy.as_deref() == Some(FIRST) && annotation(volume, USED).is_none() => {
+                self.build(bytes, annotation(volume, FILE_SYSTEM.1), Stage::Served).await?;
+            }
+            Stage::Absent | Stage::Incomplete => return Err(missing(place, volume).into()),
+            Stage::Unserved | Stage::Served => self.mount().await?,
+        }
+        // Some nodes can enlarge a file system only now. The expansion of the claim reports a failure.
+        if self.grow(bytes).await.is_err() {
+            self.mount().await?;
+        }
+        self.run(CopyDirectory::serve).await
+    }
+
+    /// Opens a complete copy for a worker. `None` if the node does not have it.
+    pub async fn open(&self) -> Result<Option<Opened>, VolumeError> {
+        if matches!(self.run(CopyDirectory::stage).await?, Stage::Absent | Stage::Incomplete) {
+            return Ok(None);
+        }
+        self.mount().await?;
+        self.lease().await.map(Some)
+    }
+
+    /// Creates an empty copy, which no pod gets before [`Self::complete`]. It replaces an incomplete one, a complete one only
+    /// with `replace`, and never one that a pod has had.
+    pub async fn create(
+        &self,
+        bytes: u64,
+        file_system: Option<&str>,
+        replace: bool,
+    ) -> Result<Opened, VolumeError> {
+        let copy = self.directory.place.directory();
+        if self.directory.place.copy.is_none() {
+            return Err(CopyError::InvalidName { copy }.into());
+        }
+        if !replace && self.run(CopyDirectory::stage).await? == Stage::Unserved {
+            return Err(CopyError::Complete { copy }.into());
+        }
+        self.discard().await?;
+        self.build(bytes, file_system, Stage::Incomplete).await?;
+        self.lease().await
+    }
+
+    /// Writes the files of a new copy to the disk, and permits its use.
+    pub async fn complete(&self, opened: Opened) -> Result<(), VolumeError> {
+        self.run(move |copy| copy.complete().map(|()| drop(opened))).await
+    }
+
+    /// Removes a copy that no pod has ever had, if it exists.
+    pub async fn discard(&self) -> Result<(), VolumeError> {
+        self.run(CopyDirectory::discard).await
+    }
+
+    /// Keeps a copy like the data of a deleted volume, if it exists.
+    pub async fn retire(&self) -> Result<(), VolumeError> {
+        self.run(|copy| copy.retire(Timestamp::now().as_second())).await
+    }
+
+    /// Keeps the copy of a deleted volume, if it exists.
+    pub async fn set_aside(&self, volume: Value) -> Result<(), VolumeError> {
+        self.run(move |copy| copy.set_aside(&volume, Timestamp::now().as_second())).await
+    }
+
+    /// Enlarges an image for a volume of `bytes`. A directory needs nothing.
+    pub async fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
+        let Some(length) = self.run(move |copy| copy.length_for(bytes)).await? else { return Ok(()) };
+        self.allocate(length).await?;
+        self.run(move |copy| copy.grow(bytes)).await
+    }
+
+    /// Whether the files are mounted into the directory of a pod.
+    pub async fn is_used_by_pods(&self) -> Result<bool, VolumeError> {
+        self.run(CopyDirectory::is_used_by_pods).await
+    }
+
+    async fn build(&self, bytes: u64, file_system: Option<&str>, stage: Stage) -> Result<(), VolumeError> {
+        let format = geometry::choose(file_system, bytes, image::support(&self.directory.root))?;
+        let blueprint = Blueprint { format, is_demanded: file_system.is_some(), bytes, stage };
+        let _room = self.make_room(format.map_or(0, |format| format.image_bytes(bytes))).await?;
+        self.run(move |copy| copy.build(blueprint)).await
+    }
+
+    async fn mount(&self) -> Result<(), VolumeError> {
+        // A mounted image is usable with the few holes that it may have, also on a full disk.
+        if !self.directory.is_mounted() {
+            self.allocate(0).await?;
+        }
+        self.run(CopyDirectory::mount).await
+    }
+
+    /// Gives an image at least this length, and fills its holes.
+    async fn allocate(&self, length: u64) -> Result<(), VolumeError> {
+        let Some((present, allocated)) = self.directory.extent() else { return Ok(()) };
+        let missing = length.max(present) - allocated;
+        if missing == 0 {
+            return Ok(());
+        }
+        // Filling small holes matters more than the distance to the threshold.
+        let is_small = length <= present && missing <= geometry::MIB;
+        let _room = self.make_room(if is_small { 0 } else { missing }).await?;
+        self.run(move |copy| copy.allocate(length)).await
+    }
+
+    /// Makes sure that `bytes` are spare until the guard is dropped. Deleted data is removed only if that is enough.
+    async fn make_room(&self, bytes: u64) -> Result<Option<KeyedGuard>, VolumeError> {
+        if bytes == 0 {
+            return Ok(None);
+        }
+        let gauge = Gauge::new(self.shared).await;
+        let guard = self.shared.locks.lock(ALLOCATION).await;
+        let is_short = |freed: u64| {
+            let room = gauge.read();
+            Room { available: room.available + freed, ..room }.spare() < bytes
+        };
+        if is_short(0) {
+            let held = deleted::on_disk(|root| Ok(root.deleted()?.iter().map(deleted::bytes).sum())).await;
+            if !is_short(held.unwrap_or(0))
+                && let Err(error) =
+                    deleted::make_room(self.shared, "a volume needs the space", |_| is_short(0)).await
+            {
+                tracing::warn!(%error, "failed to remove the data of deleted volumes");
+            }
+        }
+        let room = gauge.read();
+        if room.spare() < bytes {
+            return Err(
+                CopyError::NoRoom { needed: bytes, available: room.available, kept: room.kept() }.into()
+            );
+        }
+        Ok(Some(guard))
+    }
+
+    async fn lease(&self) -> Result<Opened, VolumeError> {
+        // Several workers may use the spare space at a time.
+        let bytes = Gauge::new(self.shared).await.read().spare() / 2;
+        self.run(move |copy| copy.lease(bytes)).await
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&CopyDirectory) -> Result<T, VolumeError> + Send + 'static,
+    ) -> Result<T, VolumeError> {
+        let directory = self.directory.clone();
+        if !directory.place.is_valid() {
+            return Err(CopyError::InvalidName { copy: directory.place.directory() }.into());
+        }
+        let ended =
+            self.guard.run_to_end(async { tokio::task::spawn_blocking(move || work(&directory)).await });
+        ended.await.map_err(VolumeError::io("change", &self.directory.path()))?
+    }
+}
+
+/// Removes what interrupted work has left, unmounts idle images, and fills the holes of the others. Copies that are locked
+/// are left for the next call.
+pub async fn sweep(shared: &Shared) -> io::Result<()> {
+    let files = deleted::on_disk(|root| root.files()).await?;
+    let places = files.iter().filter_map(|file| Place::parse(file.strip_prefix(NEW).unwrap_or(file)));
+    let places: Vec<Place> = places.filter(|place| place.copy.is_some()).collect();
+    let table = if places.is_empty() { Vec::new() } else { tokio::fs::read(mountinfo::PATH).await? };
+    let (mounts, mut result) = (Arc::new(Vec::from_iter(mountinfo::parse(&table))), Ok(()));
+    for place in places {
+        let Some(copy) = lock(shared, &place).now_or_never() else { continue };
+        let (mounts, is_unbuilt) =
+            (Arc::clone(&mounts), files.contains(&format!("{NEW}{}", place.directory())));
+        let swept = copy.run(move |copy| {
+            if is_unbuilt {
+                copy.remove_unbuilt()?;
+            }
+            // The table is older than the lock, so only a new one can show that the copy is idle.
+            copy.sweep(|| Ok(copy.is_bound_in(&mounts) || copy.is_used_by_pods()?))
+        });
+        result = result.and(swept.await);
+        if copy.directory.is_mounted() {
+            result = result.and(copy.allocate(0).await);
+        }
+    }
+    let is_left = |file: &String| file.strip_prefix(HOST_SCRATCH).is_some_and(|id| !leases::exists(id));
+    let left: Vec<String> = files.into_iter().filter(is_left).collect();
+    deleted::on_disk(move |root| left.iter().try_for_each(|file| root.remove(file)).and(root.finish()))
+        .await?;
+    result.map_err(io::Error::other)
+}
+
+/// The copies that are neither deleted nor retired. Blocks briefly.
+pub fn list() -> io::Result<Vec<Listed>> {
+    let listed = |place: Place| {
+        let copy = directory(Path::new(""), place);
+        let image = copy
+            .extent()
+            .map(|(length, allocated)| ListedImage { size: copy.size(), holes: length - allocated });
+        Listed { is_complete: !matches!(copy.stage(), Ok(Stage::Incomplete)), image, place: copy.place }
+    };
+    Ok(VolumeRoot(Path::new(ROOT)).places()?.into_iter().map(listed).collect())
+}
+
+/// Whether a copy has an image, and therefore a file system of its own.
+pub fn has_image(place: &Place) -> bool {
+    directory(Path::new(""), place.clone()).extent().is_some()
+}
+
+/// What the node reports. `loose` is the space that deleted copies and plain directories take.
+pub fn space(room: Room, copies: &[Listed], loose: u64) -> Space {
+    let images = || copies.iter().filter_map(|copy| copy.image);
+    let free =
+        (room.available + loose).saturating_sub(room.kept() + images().map(|image| image.holes).sum::<u64>());
+    let bytes = geometry::sizes_within(free) + images().map(|image| image.size).sum::<u64>();
+    Space { bytes, has_images: image::support(Path::new(ROOT)).obstacle.is_none() }
+}
+
+/// Unmounts all images, which frees their loop devices. No agent may run.
+pub fn unmount_all() -> Result<(), VolumeError> {
+    for file in VolumeRoot(Path::new(ROOT)).files().map_err(VolumeError::io("read", ROOT.as_ref()))? {
+        let Some(place) = Place::parse(file.strip_prefix(NEW).unwrap_or(&file)) else { continue };
+        let copy = directory(Path::new(""), place);
+        copy.remove_unbuilt().and_then(|()| copy.detach())?;
+    }
+    Ok(())
+}
+
+fn directory(pods_dir: &Path, place: Place) -> CopyDirectory {
+    CopyDirectory { root: ROOT.into(), place, pods_dir: pods_dir.to_owned() }
+}
+
+fn missing(place: &Place, volume: &Value) -> CopyError {
+    let [namespace, claim] =
+        ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
+    let mut advice =
+        format!("restore it with `kontiki restore --volumes --at TIME pvc/{claim} -n {namespace}`");
+    if place.copy.as_deref() == Some(FIRST) {
+        advice += &format!(", or start with an empty one: kubectl annotate pv {} {USED}-", place.volume);
+    }
+    CopyError::Missing { path: Path::new(ROOT).join(place.directory()), advice }
+}

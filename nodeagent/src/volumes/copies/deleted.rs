@@ -1,0 +1,156 @@
+//! Removes the data of deleted volumes and retired copies. The agent reads the volume first, and without an answer it keeps
+//! the data.
+
+use std::io;
+use std::path::Path;
+
+use ::runtime::{PatchKind, Resource, failure};
+use api_objects::copies::Place;
+use api_objects::directories::{self as rules, KEPT, ROOT};
+use json_tree::{Value, json};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+
+use super::image;
+pub use super::root::DeletedVolume;
+use super::root::VolumeRoot;
+use crate::request::{SHORT, within};
+use crate::shared::Shared;
+use crate::usage::disk;
+
+/// The state of the PersistentVolume whose data was set aside.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ObjectState {
+    /// No volume can get the data.
+    Gone,
+    /// The controller has not deleted it yet.
+    Terminating,
+    /// The volume was spared, undeleted or restored, and has its data again.
+    Restored,
+}
+
+/// The deleted and retired copies, the oldest first.
+pub async fn all() -> io::Result<Vec<DeletedVolume>> {
+    on_disk(|root| root.deleted()).await
+}
+
+/// The space that a deleted copy takes. Blocks, and reads all directories of a copy without an image.
+pub fn bytes(deleted: &DeletedVolume) -> u64 {
+    let path = Path::new(ROOT).join(deleted.file());
+    match deleted.place.copy.as_ref().and_then(|_| image::extent(&path)) {
+        Some((_, allocated)) => allocated,
+        None => disk::count(&path, u64::MAX).unwrap_or_else(|(counted, _)| counted).bytes,
+    }
+}
+
+/// Removes deleted copies, the oldest first, as long as the disk with the volumes is short of space.
+pub async fn make_room(shared: &Shared, reason: &str, is_short: impl Fn(&Path) -> bool) -> io::Result<()> {
+    if !is_short(Path::new(ROOT)) {
+        return Ok(());
+    }
+    let mut result = Ok(());
+    for deleted in all().await? {
+        if !is_short(Path::new(ROOT)) {
+            break;
+        }
+        result = result.and(match object_state(shared, &deleted).await {
+            Ok(ObjectState::Gone) => remove(shared, deleted, reason).await,
+            other => other.map(drop),
+        });
+    }
+    result
+}
+
+/// Reads the volume of deleted data, and gives it the data back if it has been spared, undeleted or restored.
+pub async fn object_state(shared: &Shared, deleted: &DeletedVolume) -> io::Result<ObjectState> {
+    let volume = volume(shared, &deleted.place.volume).await?;
+    let state = judge(deleted, volume.as_ref(), &shared.options.node_name);
+    if let (ObjectState::Restored, Some(volume)) = (&state, volume) {
+        let name = deleted.place.directory();
+        on_disk(move |root| root.take_back(&name, &volume)).await?;
+    }
+    Ok(state)
+}
+
+fn judge(deleted: &DeletedVolume, volume: Option<&Value>, node: &str) -> ObjectState {
+    // A volume whose source is not understood may still need the data.
+    let names_it = |volume: &Value| Place::of(volume).is_none_or(|named| named == deleted.place);
+    match volume.filter(|volume| names_it(volume) && deleted.may_go_to(volume)) {
+        None => ObjectState::Gone,
+        Some(volume) if rules::is_released(volume, node) => ObjectState::Terminating,
+        Some(_) => ObjectState::Restored,
+    }
+}
+
+pub async fn remove(shared: &Shared, deleted: DeletedVolume, reason: &str) -> io::Result<()> {
+    tracing::info!(volume = deleted.place.directory(), reason, "removing the data of a deleted volume");
+    on_disk(move |root| root.remove(&deleted.file())).await?;
+    patch_node(shared, json!({ "annotations": { KEPT: listing().await? } })).await
+}
+
+/// Reads a PersistentVolume. `None` only if the server confirms that it does not exist.
+pub async fn volume(shared: &Shared, name: &str) -> io::Result<Option<Value>> {
+    match within(SHORT, shared.objects.client().get(&Resource::of::<PersistentVolume>(), "", name)).await {
+        Err(error) if failure::is_not_found(&error) && !failure::is_unserved(&error) => Ok(None),
+        read => read.map(Some).map_err(io::Error::other),
+    }
+}
+
+/// The value of [`KEPT`].
+pub async fn listing() -> io::Result<Option<String>> {
+    let all = all().await?;
+    let pairs = all.iter().rev().filter_map(|one| Some((one.place.volume.as_str(), one.owner.as_deref()?)));
+    Ok(rules::listing(pairs))
+}
+
+/// Changes the metadata of the Node object.
+pub async fn patch_node(shared: &Shared, metadata: Value) -> io::Result<()> {
+    let (place, patch) = (("", shared.options.node_name.as_str(), ""), json!({ "metadata": metadata }));
+    let (client, nodes) = (shared.objects.client(), Resource::of::<Node>());
+    match within(SHORT, client.patch(&nodes, place, PatchKind::Merge, &patch)).await {
+        // The watch delivers the newer object.
+        Err(error) if failure::is_conflict(&error) || failure::is_not_found(&error) => Ok(()),
+        result => result.map(drop).map_err(io::Error::other),
+    }
+}
+
+pub(super) async fn on_disk<T: Send + 'static>(
+    work: impl FnOnce(VolumeRoot<'_>) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(move || work(VolumeRoot(Path::new(ROOT)))).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use api_objects::directories::{PROVISIONED_BY, PROVISIONER, RELEASED};
+
+    use super::*;
+
+    #[test]
+    fn data_is_given_up_only_if_its_volume_is_gone_or_names_other_data() {
+        let place = |name| Place::parse(name).unwrap();
+        let naming = |name| {
+            let mut volume = json!({
+                "metadata": {"name": "pvc-a", "annotations": {PROVISIONED_BY: PROVISIONER}},
+                "spec": {"claimRef": {"uid": "a"}, "persistentVolumeReclaimPolicy": "Delete"},
+            });
+            place(name).assign(&mut volume, "n");
+            Some(volume)
+        };
+        let mut released = naming("pvc-a_first");
+        released.as_mut().unwrap()["metadata"]["annotations"][RELEASED] = "n/a".into();
+        for (owner, volume, expected) in [
+            (None, None, ObjectState::Gone),
+            (None, naming("pvc-a_moved"), ObjectState::Gone),
+            (None, naming("pvc-a_first"), ObjectState::Restored),
+            (None, Some(json!({"metadata": {"name": "pvc-a"}})), ObjectState::Restored),
+            (Some("a"), naming("pvc-a_first"), ObjectState::Restored),
+            (Some("b"), naming("pvc-a_first"), ObjectState::Gone),
+            (Some("a"), naming("pvc-a"), ObjectState::Gone),
+            (Some("a"), released, ObjectState::Terminating),
+        ] {
+            let deleted =
+                DeletedVolume { since: 1, place: place("pvc-a_first"), owner: owner.map(str::to_owned) };
+            assert_eq!(judge(&deleted, volume.as_ref(), "n"), expected, "{owner:?} {volume:?}");
+        }
+    }
+}

@@ -1,0 +1,357 @@
+//! The directory of one copy, and the changes to it. All functions block, and the caller holds the lock of the copy.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `image` | the file system; a copy without it is a plain directory |
+//! | `mount/data` | the files of the pods |
+//! | `mount/scratch/ID` | the files that a backup holds while they change |
+//! | `size` | the size of the volume in bytes, as far as the image has grown |
+//! | `incomplete` | exists while a worker fills the copy |
+//! | `unserved` | exists from then on, until a pod gets the copy |
+//!
+//! A copy is built under the name `.new.NAME` and then renamed. The directory of a volume of the type hostPath has only the
+//! files of its pods, so none of these names means anything in it.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use api_objects::copies::Place;
+use json_tree::Value;
+use values::mountinfo;
+
+use super::geometry::Format;
+use super::image::{self, Image, MOUNT};
+use super::leases::{self, Lease};
+use super::root::VolumeRoot;
+use crate::volumes::VolumeError;
+use crate::volumes::error::CopyError;
+
+/// The prefix of a copy that is being built.
+pub(super) const NEW: &str = ".new.";
+/// The prefix of a worker's scratch directory on the host's disk.
+pub(super) const HOST_SCRATCH: &str = ".scratch.";
+const SCRATCH: &str = "mount/scratch";
+const SIZE: &str = "size";
+const INCOMPLETE: &str = "incomplete";
+const UNSERVED: &str = "unserved";
+
+/// Where a copy is, or would be.
+#[derive(Clone, Debug)]
+pub(super) struct CopyDirectory {
+    pub(super) root: PathBuf,
+    pub(super) place: Place,
+    /// The directory below which the volumes of pods are mounted.
+    pub(super) pods_dir: PathBuf,
+}
+
+/// How far a copy has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Absent,
+    Incomplete,
+    Unserved,
+    /// Pods may have written to it.
+    Served,
+}
+
+/// What a new copy is made of.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Blueprint {
+    /// `None` for a plain directory.
+    pub(super) format: Option<Format>,
+    /// Whether the class has demanded the format.
+    pub(super) is_demanded: bool,
+    pub(super) bytes: u64,
+    pub(super) stage: Stage,
+}
+
+/// An existing copy that a worker reads or fills. While this value lives, the copy is not unmounted, renamed or removed.
+/// The scratch directories are removed after its end.
+#[derive(Debug)]
+pub struct Opened {
+    /// The directory that pods see.
+    pub files: PathBuf,
+    /// An empty directory in the same file system, if that has reflinks.
+    pub scratch: Option<PathBuf>,
+    /// An empty directory on the disk of the host.
+    pub host_scratch: PathBuf,
+    /// How much may be written to `host_scratch`.
+    pub host_scratch_bytes: u64,
+    _lease: Lease,
+}
+
+impl Drop for Opened {
+    fn drop(&mut self) {
+        // Those with files are left to the next sweep, which may block.
+        self.scratch.iter().chain([&self.host_scratch]).for_each(|empty| drop(fs::remove_dir(empty)));
+    }
+}
+
+impl CopyDirectory {
+    pub(super) fn root(&self) -> VolumeRoot<'_> {
+        VolumeRoot(&self.root)
+    }
+
+    pub(super) fn path(&self) -> PathBuf {
+        self.root.join(self.place.directory())
+    }
+
+    pub(super) fn files(&self) -> PathBuf {
+        self.root.join(self.place.files())
+    }
+
+    pub(super) fn stage(&self) -> Result<Stage, VolumeError> {
+        let has = |path: PathBuf| path.try_exists().map_err(VolumeError::io("read", &path));
+        Ok(match self.place.copy {
+            _ if !has(self.path())? => Stage::Absent,
+            Some(_) if has(self.path().join(INCOMPLETE))? => Stage::Incomplete,
+            Some(_) if has(self.path().join(UNSERVED))? => Stage::Unserved,
+            _ => Stage::Served,
+        })
+    }
+
+    fn image(&self) -> Result<Option<Image>, VolumeError> {
+        self.place.copy.as_ref().map_or(Ok(None), |_| Image::of(&self.path()))
+    }
+
+    /// The length of the image, and how much of it is allocated.
+    pub(super) fn extent(&self) -> Option<(u64, u64)> {
+        self.place.copy.as_ref().and_then(|_| image::extent(&self.path()))
+    }
+
+    pub(super) fn is_mounted(&self) -> bool {
+        self.extent().is_some() && image::is_mounted(&self.path())
+    }
+
+    /// The size that the image has grown to.
+    pub(super) fn size(&self) -> u64 {
+        fs::read_to_string(self.path().join(SIZE)).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+    }
+
+    /// The length that the image needs for a volume of `bytes`. `None` if nothing has to grow.
+    pub(super) fn length_for(&self, bytes: u64) -> Result<Option<u64>, VolumeError> {
+        let is_due = self.extent().is_some() && self.size() < bytes;
+        is_due.then(|| Ok(image::format(&self.path())?.image_bytes(bytes))).transpose()
+    }
+
+    /// Creates the copy, whose image is then mounted. A format that the class has not demanded gives way to one that works.
+    pub(super) fn build(&self, mut blueprint: Blueprint) -> Result<(), VolumeError> {
+        loop {
+            self.remove_unbuilt()?;
+            let Err(error) = self.build_once(blueprint) else { return Ok(()) };
+            self.remove_unbuilt()?;
+            blueprint.format = match (&error, blueprint.format) {
+                _ if blueprint.is_demanded => return Err(error),
+                (VolumeError::Copy(CopyError::NoAllocation), Some(_)) => None,
+                (VolumeError::Copy(_), Some(Format::Xfs)) => Some(Format::Ext4),
+                _ => return Err(error),
+            };
+            let kind = blueprint.format.map_or("directory", Format::name);
+            tracing::warn!(%error, copy = self.place.directory(), kind, "failed to create an image, trying another kind");
+        }
+    }
+
+    fn build_once(&self, blueprint: Blueprint) -> Result<(), VolumeError> {
+        let name = format!("{NEW}{}", self.place.directory());
+        let new = self.root.join(&name);
+        let created =
+            fs::create_dir_all(&self.root).and_then(|()| DirBuilder::new().mode(0o700).create(&new));
+        created.map_err(VolumeError::io("create", &new))?;
+        if let Some(format) = blueprint.format {
+            Image::create(&new, format, blueprint.bytes)?;
+        }
+        let finish = || {
+            let files = new.join(MOUNT).join("data");
+            fs::create_dir_all(&files)?;
+            fs::set_permissions(&files, Permissions::from_mode(0o755))?;
+            if blueprint.stage == Stage::Incomplete {
+                File::create(new.join(INCOMPLETE))?;
+            }
+            sync(&files).and_then(|()| sync(&new.join(MOUNT)))?;
+            write_size(&new, blueprint.bytes)?;
+            self.root().rename(&name, &self.place.directory())
+        };
+        finish().map_err(VolumeError::io("create", &self.path()))
+    }
+
+    /// Removes what a failed or interrupted [`Self::build`] has left.
+    pub(super) fn remove_unbuilt(&self) -> Result<(), VolumeError> {
+        let name = format!("{NEW}{}", self.place.directory());
+        Image::of(&self.root.join(&name))?.map_or(Ok(()), |image| image.detach())?;
+        self.root().remove(&name).map_err(VolumeError::io("remove", &self.root.join(&name)))
+    }
+
+    /// Gives the image at least this length, and fills its holes.
+    pub(super) fn allocate(&self, length: u64) -> Result<(), VolumeError> {
+        self.image()?.map_or(Ok(()), |image| image.allocate(length))
+    }
+
+    /// Makes the files available.
+    pub(super) fn mount(&self) -> Result<(), VolumeError> {
+        self.image()?.map_or(Ok(()), |image| image.mount())?;
+        self.files().metadata().map(drop).map_err(VolumeError::io("open", &self.files()))
+    }
+
+    /// Enlarges the file system to the length of the image, which is enough for `bytes`.
+    pub(super) fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
+        let Some(image) = self.image()? else { return Ok(()) };
+        image.mount()?;
+        let (format, length) = (image::format(&self.path())?, self.extent().unwrap_or_default().0);
+        if let Err(error) = image.grow_mounted(format) {
+            let is_grown = format == Format::Ext4 && !self.is_in_use()? && image.grow_unmounted()?;
+            image.mount()?;
+            if !is_grown {
+                return Err(error);
+            }
+        }
+        // Growing clears blocks by punching holes.
+        image.allocate(length)?;
+        write_size(&self.path(), bytes).map_err(VolumeError::io("write to", &self.path()))
+    }
+
+    /// Records that pods may write to the copy. From then on, only the deletion of its volume or its retirement removes it.
+    pub(super) fn serve(&self) -> Result<(), VolumeError> {
+        let marker = self.path().join(UNSERVED);
+        if self.stage()? == Stage::Unserved {
+            let removed = fs::remove_file(&marker).and_then(|()| sync(&self.path()));
+            removed.map_err(VolumeError::io("remove", &marker))?;
+        }
+        self.root().open_if_empty(&self.files()).map_err(VolumeError::io("open", &self.files()))
+    }
+
+    /// Opens the mounted copy for a worker.
+    pub(super) fn lease(&self, host_scratch_bytes: u64) -> Result<Opened, VolumeError> {
+        let lease = Lease::take(&self.path());
+        let private = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
+        let host_scratch = self.root.join(format!("{HOST_SCRATCH}{}", lease.id));
+        // A backup that changes nothing needs no scratch space, and must also work on a full disk.
+        let host_scratch_bytes = private(&host_scratch).map_or(0, |()| host_scratch_bytes);
+        let has_reflinks = self.extent().is_some() && image::format(&self.path())? == Format::Xfs;
+        let scratch = self.path().join(SCRATCH).join(&lease.id);
+        let scratch = Some(scratch).filter(|path| has_reflinks && private(path).is_ok());
+        Ok(Opened { files: self.files(), scratch, host_scratch, host_scratch_bytes, _lease: lease })
+    }
+
+    /// Writes all files to the disk, and then permits the use of the copy.
+    pub(super) fn complete(&self) -> Result<(), VolumeError> {
+        let complete = || {
+            rustix::fs::syncfs(File::open(self.files())?)?;
+            fs::rename(self.path().join(INCOMPLETE), self.path().join(UNSERVED))?;
+            sync(&self.path())
+        };
+        complete().map_err(VolumeError::io("complete", &self.path()))
+    }
+
+    /// Removes a copy that no pod has ever had.
+    pub(super) fn discard(&self) -> Result<(), VolumeError> {
+        if self.stage()? == Stage::Served {
+            return Err(CopyError::Served { copy: self.place.directory() }.into());
+        }
+        self.check_unused()?;
+        self.image()?.map_or(Ok(()), |image| image.detach())?;
+        self.root().remove(&self.place.directory()).map_err(VolumeError::io("remove", &self.path()))
+    }
+
+    pub(super) fn retire(&self, now: i64) -> Result<(), VolumeError> {
+        if self.stage()? == Stage::Absent {
+            return Ok(());
+        }
+        self.check_unused()?;
+        self.put_away()?;
+        self.root().retire(&self.place, now).map_err(VolumeError::io("rename", &self.path()))
+    }
+
+    /// Renames the copy of a deleted volume. A pod that was deleted by force may still have it.
+    pub(super) fn set_aside(&self, volume: &Value, now: i64) -> Result<(), VolumeError> {
+        if leases::cover(&self.path()) {
+            return Err(CopyError::InUse { copy: self.place.directory() }.into());
+        }
+        self.put_away()?;
+        let renamed = self.root().set_aside(&self.place.directory(), volume, now);
+        renamed.map_err(VolumeError::io("rename", &self.path()))
+    }
+
+    /// Unmounts the image for good. It keeps only the space of its files, if possible.
+    fn put_away(&self) -> Result<(), VolumeError> {
+        let Some(image) = self.image()? else { return Ok(()) };
+        // Mounting an image with holes could need space that the disk does not have.
+        let is_safe =
+            self.is_mounted() || self.extent().is_some_and(|(length, allocated)| allocated == length);
+        if is_safe
+            && !self.is_used_by_pods()?
+            && let Err(error) = image.trim()
+        {
+            tracing::warn!(%error, copy = self.place.directory(), "failed to free the unused space of an image");
+        }
+        image.detach()
+    }
+
+    /// Removes what workers have left, and unmounts the image if nothing uses it.
+    pub(super) fn sweep(
+        &self,
+        is_used_by_pods: impl FnOnce() -> Result<bool, VolumeError>,
+    ) -> Result<(), VolumeError> {
+        let is_leased = leases::cover(&self.path());
+        if self.stage()? == Stage::Incomplete && !is_leased {
+            return self.discard();
+        }
+        if !self.is_mounted() {
+            return Ok(());
+        }
+        for left in fs::read_dir(self.path().join(SCRATCH)).into_iter().flatten().flatten() {
+            if !leases::exists(&left.file_name().to_string_lossy()) {
+                crate::tree::remove(&left.path()).map_err(VolumeError::io("remove", &left.path()))?;
+            }
+        }
+        if !is_leased && !is_used_by_pods()? {
+            self.image()?.map(|image| image.unmount()).transpose()?;
+        }
+        Ok(())
+    }
+
+    fn check_unused(&self) -> Result<(), VolumeError> {
+        if self.is_in_use()? { Err(CopyError::InUse { copy: self.place.directory() }.into()) } else { Ok(()) }
+    }
+
+    fn is_in_use(&self) -> Result<bool, VolumeError> {
+        Ok(leases::cover(&self.path()) || self.is_used_by_pods()?)
+    }
+
+    pub(super) fn is_used_by_pods(&self) -> Result<bool, VolumeError> {
+        let table = fs::read(mountinfo::PATH).map_err(VolumeError::io("read", mountinfo::PATH.as_ref()))?;
+        Ok(self.is_bound_in(&mountinfo::parse(&table).collect::<Vec<_>>()))
+    }
+
+    /// Whether one of the mounts of pods shows the files.
+    pub(super) fn is_bound_in(&self, mounts: &[mountinfo::Mount]) -> bool {
+        let (Ok(files), Ok(pods_dir)) = (self.files().canonicalize(), self.pods_dir.canonicalize()) else {
+            return false;
+        };
+        let own = mounts.iter().filter(|mount| files.starts_with(&mount.point));
+        let source = own.max_by_key(|mount| mount.point.as_os_str().len()).map(|mount| &mount.source);
+        let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
+        // The source is compared first, because a file server may not answer.
+        let mut of_pods =
+            mounts.iter().filter(|mount| Some(&mount.source) == source && mount.point.starts_with(&pods_dir));
+        let wanted = identity(&files);
+        of_pods.any(|mount| identity(&mount.point) == wanted)
+    }
+
+    /// Unmounts the image in any case.
+    pub(super) fn detach(&self) -> Result<(), VolumeError> {
+        self.image()?.map_or(Ok(()), |image| image.detach())
+    }
+}
+
+fn write_size(directory: &Path, bytes: u64) -> io::Result<()> {
+    let next = directory.join("size.next");
+    let mut file = File::create(&next)?;
+    writeln!(file, "{bytes}").and_then(|()| file.sync_all())?;
+    fs::rename(next, directory.join(SIZE)).and_then(|()| sync(directory))
+}
+
+fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
+}

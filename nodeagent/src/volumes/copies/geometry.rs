@@ -1,0 +1,142 @@
+//! Chooses the file system of an image, and computes how large the image must be. All functions are pure.
+//!
+//! The terms for metadata were measured with the options in this file. They err on the side of more room.
+
+use crate::volumes::error::CopyError;
+
+pub(super) const MIB: u64 = 1 << 20;
+/// Below this size, the log of xfs (64 MiB) costs too much.
+const XFS_FROM: u64 = 1024 * MIB;
+/// mkfs.xfs refuses images below 300 MiB.
+const XFS_MIN: u64 = 200 * MIB;
+/// Below this size, mkfs.ext4 creates no journal.
+const EXT4_IMAGE_MIN: u64 = 9 * MIB;
+/// No disk is larger. It keeps the sums below from overflowing.
+const BYTES_MAX: u64 = 1 << 60;
+
+/// The file system of an image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    Ext4,
+    Xfs,
+}
+
+/// What the programs, the kernel and the disk of a node permit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Support {
+    /// Why the node cannot have images.
+    pub(super) obstacle: Option<&'static str>,
+    pub(super) has_xfs: bool,
+}
+
+/// The file system of a new copy, or `None` for a directory. `wanted` is the parameter of its class.
+pub(super) fn choose(
+    wanted: Option<&str>,
+    bytes: u64,
+    support: Support,
+) -> Result<Option<Format>, CopyError> {
+    match (wanted, support.obstacle) {
+        (Some("directory"), _) | (None, Some(_)) => Ok(None),
+        (None, None) if support.has_xfs && bytes >= XFS_FROM => Ok(Some(Format::Xfs)),
+        (Some("xfs"), None) if bytes >= XFS_MIN => Ok(Some(Format::Xfs)),
+        (None | Some("ext4" | "xfs"), None) => Ok(Some(Format::Ext4)),
+        (Some("ext4" | "xfs"), Some(obstacle)) => Err(CopyError::NoImages { obstacle }),
+        (Some(name), _) => Err(CopyError::UnknownFileSystem { name: name.to_owned() }),
+    }
+}
+
+impl Format {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Ext4 => "ext4",
+            Self::Xfs => "xfs",
+        }
+    }
+
+    /// The length of an image in which files can take `bytes`.
+    pub(super) fn image_bytes(self, bytes: u64) -> u64 {
+        let bytes = bytes.min(BYTES_MAX);
+        let length = match self {
+            Self::Ext4 => {
+                // The kernel keeps 2 % for itself, and mkfs drops a last group of blocks that has less than 5 MiB.
+                let (kept, dropped) = ((bytes / 48).min(16 * MIB), (bytes / 24).clamp(MIB, 5 * MIB));
+                let blocks = bytes + journal_bytes(bytes) + kept;
+                (blocks + blocks / 28 + dropped).max(EXT4_IMAGE_MIN)
+            }
+            // About 2 % remain for the files that a backup holds while they change.
+            Self::Xfs => bytes + bytes / 32 + 104 * MIB,
+        };
+        length.next_multiple_of(MIB)
+    }
+
+    /// The program that formats an image, and its arguments. A discard would give the blocks back to the host. A new
+    /// image reads as zeros, so nothing has to be cleared.
+    pub(super) fn mkfs(self, bytes: u64) -> (&'static str, String) {
+        match self {
+            Self::Ext4 => {
+                let lazy = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
+                let journal = journal_bytes(bytes) / MIB;
+                (
+                    "mkfs.ext4",
+                    format!("-q -F -m 0 -T default -b 4096 -I 256 -i 8192 -J size={journal} -E {lazy}"),
+                )
+            }
+            Self::Xfs => ("mkfs.xfs", "-q -K -s size=4096 -m reflink=1,rmapbt=0".to_owned()),
+        }
+    }
+
+    /// ext4 would clear its tables of inodes in the background, which a loop device does by punching holes.
+    pub(super) fn mount_options(self) -> &'static str {
+        match self {
+            Self::Ext4 => "nodev,noinit_itable,errors=remount-ro",
+            Self::Xfs => "nodev",
+        }
+    }
+}
+
+/// The sum of sizes of the volumes whose images fit into `bytes`, unless the volumes are small.
+pub(super) fn sizes_within(bytes: u64) -> u64 {
+    bytes / 107 * 100
+}
+
+fn journal_bytes(bytes: u64) -> u64 {
+    (bytes / 32 / MIB).clamp(4, 128) * MIB
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_class_the_size_and_the_node_decide_about_the_file_system() {
+        let all = Support { obstacle: None, has_xfs: true };
+        let (no_xfs, none) =
+            (Support { has_xfs: false, ..all }, Support { obstacle: Some("no loops"), ..all });
+        for (wanted, mib, support, expected) in [
+            (None, 1023, all, "ext4"),
+            (None, 1024, all, "xfs"),
+            (None, 1024, no_xfs, "ext4"),
+            (None, 1024, none, "directory"),
+            (Some("ext4"), 4096, all, "ext4"),
+            (Some("xfs"), 200, all, "xfs"),
+            (Some("xfs"), 199, all, "ext4"),
+            (Some("directory"), 1, all, "directory"),
+            (Some("ext4"), 1, none, "error"),
+            (Some("btrfs"), 1, all, "error"),
+        ] {
+            let chosen = choose(wanted, mib * MIB, support);
+            let name = chosen.map_or("error", |format| format.map_or("directory", Format::name));
+            assert_eq!(name, expected, "{wanted:?} {mib}");
+        }
+    }
+
+    #[test]
+    fn images_are_large_enough_for_mkfs_and_no_size_overflows() {
+        assert_eq!(Format::Ext4.image_bytes(0), 9 * MIB);
+        assert!(Format::Xfs.image_bytes(XFS_MIN) >= 300 * MIB);
+        for format in [Format::Ext4, Format::Xfs] {
+            assert!(format.image_bytes(u64::MAX) > BYTES_MAX);
+            assert!(format.image_bytes(sizes_within(10 << 30)) <= 10 << 30);
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! How much of the disk the volumes may take.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use api_objects::directories::ROOT;
+
+use super::geometry::MIB;
+use crate::settings::{Kubelet, Signal};
+use crate::shared::Shared;
+use crate::usage::disk::{FileSystem, file_system};
+
+/// The free space that a store needs to accept writes: 64 MiB for its reserve, 32 MiB more, and some files of its log.
+pub const STORE_BYTES: u64 = 128 * MIB;
+
+/// The disk with the volumes at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    pub available: u64,
+    /// The highest threshold for eviction.
+    pub threshold: u64,
+    pub capacity: u64,
+}
+
+/// Measures the disk with the volumes.
+pub struct Gauge<'a> {
+    settings: &'a Kubelet,
+    /// Whether the images of containers are on the same disk.
+    has_images: bool,
+}
+
+impl<'a> Gauge<'a> {
+    /// Asks the runtime where it keeps its images.
+    pub async fn new(shared: &'a Shared) -> Self {
+        let disk = shared.runtime.image_disk().await.ok().flatten();
+        let images = disk.and_then(|disk| Some(PathBuf::from(disk.fs_id?.mountpoint)));
+        // The device numbers differ for an overlay and the disk below it.
+        let capacity = |path: &Path| file_system(path).map(|disk| disk.capacity);
+        let has_images =
+            images.is_none_or(|images| capacity(&images) == disk_of(ROOT).map(|own| own.capacity));
+        Self { settings: &shared.options.kubelet, has_images }
+    }
+
+    pub fn read(&self) -> Room {
+        let FileSystem { available, capacity, .. } = disk_of(ROOT).unwrap_or_default();
+        let applies =
+            |signal: Signal| signal == Signal::NodeSpace || (signal == Signal::ImageSpace && self.has_images);
+        let thresholds = self.settings.eviction_hard.iter().chain(&self.settings.eviction_soft);
+        let threshold =
+            thresholds.filter(|(signal, _)| applies(**signal)).map(|(_, amount)| amount.of(capacity)).max();
+        Room { available, threshold: threshold.unwrap_or(0), capacity }
+    }
+}
+
+impl Room {
+    /// What images leave free. The distance to the threshold keeps the next lines of a log from causing an eviction.
+    pub fn kept(self) -> u64 {
+        self.threshold.saturating_add(STORE_BYTES.max(self.capacity / 100))
+    }
+
+    /// What images and scratch files may take.
+    pub fn spare(self) -> u64 {
+        self.available.saturating_sub(self.kept())
+    }
+
+    /// Whether the node is about to evict pods, or a store on this disk to refuse writes.
+    pub fn is_short(self) -> bool {
+        self.capacity > 0 && self.available < self.threshold.max(STORE_BYTES)
+    }
+}
+
+/// Whether the volumes share their disk with the files of pods or with the default directory of the store.
+pub fn is_shared(shared: &Shared) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|file| file.dev());
+    let (root, pods) = (Path::new(ROOT), &shared.options.pods_dir);
+    device(root) == device(pods) || device(root) == root.parent().and_then(device)
+}
+
+/// The file system that has the directory, or will have it.
+fn disk_of(directory: &str) -> Option<FileSystem> {
+    Path::new(directory).ancestors().find_map(file_system)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn images_stay_away_from_the_threshold_and_from_the_space_of_the_store() {
+        // The capacity, the threshold and the free space in MiB.
+        for (capacity, threshold, available, spare, is_short) in [
+            (400, 60, 300, 112, false),
+            (400, 0, 128, 0, false),
+            (400, 0, 127, 0, true),
+            (100_000, 10_000, 50_000, 39_000, false),
+            (100_000, 10_000, 9_999, 0, true),
+        ] {
+            let room =
+                Room { available: available * MIB, threshold: threshold * MIB, capacity: capacity * MIB };
+            assert_eq!((room.spare() / MIB, room.is_short()), (spare, is_short), "{room:?}");
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Copies in a temporary directory, with real loop devices and file systems.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use api_objects::copies::Place;
+use json_tree::json;
+
+use super::directory::{Blueprint, CopyDirectory, Stage};
+use super::geometry::{Format, MIB};
+use super::image;
+use crate::volumes::mounts;
+
+/// A copy whose mounts end with the test.
+struct Fixture {
+    copy: CopyDirectory,
+    folder: tempfile::TempDir,
+}
+
+impl Fixture {
+    fn new(format: Option<Format>, mib: u64, stage: Stage) -> Option<Self> {
+        let folder = tempfile::tempdir().unwrap();
+        let support = image::support(folder.path());
+        let no_xfs = (format == Some(Format::Xfs) && !support.has_xfs).then_some("mkfs.xfs is missing");
+        if let Some(obstacle) = format.and(support.obstacle.or(no_xfs)) {
+            skipped::report!("the machine cannot mount images: {obstacle}");
+            return None;
+        }
+        let [root, pods_dir] = ["volumes", "pods"].map(|name| folder.path().join(name));
+        fs::create_dir_all(pods_dir.join("v")).unwrap();
+        let copy = CopyDirectory { root, place: Place::parse("pvc-a_first").unwrap(), pods_dir };
+        let fixture = Self { copy, folder };
+        fixture.copy.build(Blueprint { format, is_demanded: true, bytes: mib * MIB, stage }).unwrap();
+        Some(fixture)
+    }
+
+    fn free_mib(&self) -> u64 {
+        crate::usage::disk::file_system(&self.copy.files()).unwrap().available / MIB
+    }
+
+    fn has_holes(&self) -> bool {
+        self.copy.extent().is_some_and(|(length, allocated)| allocated < length)
+    }
+
+    fn sweep(&self) {
+        self.copy.sweep(|| self.copy.is_used_by_pods()).unwrap();
+    }
+
+    fn devices(&self) -> usize {
+        let listed = Command::new("losetup").arg("-j").arg(self.copy.path().join("image")).output().unwrap();
+        String::from_utf8_lossy(&listed.stdout).lines().count()
+    }
+
+    fn write(&self) {
+        fs::write(self.copy.files().join("file"), "precious").unwrap();
+    }
+
+    fn read(&self) -> String {
+        fs::read_to_string(self.copy.files().join("file")).unwrap()
+    }
+}
+
+impl Drop for Fixture {
+    fn drop(&mut self) {
+        let _ = self.copy.detach();
+        let _ = mounts::unmount_below(self.folder.path());
+    }
+}
+
+#[test]
+fn an_image_holds_its_size_and_little_more_and_grows() {
+    for (format, mib) in [(Format::Ext4, 1), (Format::Ext4, 107), (Format::Ext4, 1000), (Format::Xfs, 1024)] {
+        let Some(one) = Fixture::new(Some(format), mib, Stage::Served) else { continue };
+        one.write();
+        let fits = |mib: u64| (mib..=mib + mib / 12 + 4).contains(&one.free_mib());
+        assert!(fits(mib), "{format:?} of {mib} MiB has {}", one.free_mib());
+        assert_eq!(one.copy.length_for(mib * MIB).unwrap(), None);
+
+        let larger = mib + 300;
+        one.copy.allocate(one.copy.length_for(larger * MIB).unwrap().unwrap()).unwrap();
+        one.copy.grow(larger * MIB).unwrap();
+        assert!(fits(larger), "{format:?} of {larger} MiB has {}", one.free_mib());
+        assert_eq!((one.copy.size(), one.read(), one.has_holes()), (larger * MIB, "precious".into(), false));
+    }
+}
+
+#[test]
+fn fstrim_frees_nothing_but_a_deleted_image_keeps_only_its_files() {
+    let Some(one) = Fixture::new(Some(Format::Ext4), 100, Stage::Served) else { return };
+    one.write();
+    Command::new("fstrim").arg(one.copy.path().join("mount")).output().unwrap();
+    assert!(!one.has_holes());
+
+    let volume = json!({"spec": {"claimRef": {"uid": "a"}}});
+    one.copy.set_aside(&volume, 5).unwrap();
+    let deleted = one.copy.root.join(".deleted.pvc-a_first.a.5");
+    assert!(image::extent(&deleted).unwrap().1 < 20 * MIB);
+    assert!(!deleted.join("mount").exists());
+
+    assert!(one.copy.root().take_back("pvc-a_first", &volume).unwrap());
+    one.copy.allocate(0).and_then(|()| one.copy.mount()).unwrap();
+    assert_eq!((one.read(), one.has_holes()), ("precious".into(), false));
+}
+
+#[test]
+fn an_image_that_is_still_open_elsewhere_gets_no_second_device() {
+    let Some(one) = Fixture::new(Some(Format::Ext4), 1, Stage::Served) else { return };
+    let held = File::create(one.copy.files().join("file")).unwrap();
+    one.copy.detach().unwrap();
+    one.copy.mount().unwrap();
+    held.write_all_at(b"later", 0).unwrap();
+    assert_eq!((one.devices(), one.read()), (1, "later".into()));
+}
+
+#[test]
+fn a_damaged_or_missing_image_is_an_error_and_no_empty_directory() {
+    let Some(one) = Fixture::new(Some(Format::Ext4), 1, Stage::Served) else { return };
+    one.copy.detach().unwrap();
+    let path = one.copy.path().join("image");
+    File::options().write(true).open(&path).unwrap().write_all_at(&[0; 8192], 0).unwrap();
+    assert!(one.copy.mount().is_err());
+    fs::remove_file(path).unwrap();
+    assert!(one.copy.mount().is_err());
+    assert!(!one.copy.files().exists());
+}
+
+#[test]
+fn an_image_stays_mounted_while_a_pod_or_a_worker_has_it() {
+    let Some(one) = Fixture::new(Some(Format::Ext4), 1, Stage::Served) else { return };
+    let point = one.copy.pods_dir.join("v");
+    rustix::mount::mount_bind(one.copy.files(), &point).unwrap();
+    one.sweep();
+    assert!(one.copy.is_mounted() && one.copy.retire(1).is_err());
+    mounts::detach(&point).unwrap();
+
+    let opened = one.copy.lease(0).unwrap();
+    one.sweep();
+    assert!(one.copy.is_mounted() && one.copy.retire(1).is_err());
+    assert!(one.copy.set_aside(&json!({}), 1).is_err());
+    drop(opened);
+    one.copy.retire(1).unwrap();
+    assert!(!image::is_mounted(&one.copy.root.join(".retired.pvc-a_first.1")));
+    assert_eq!(one.copy.root().deleted().unwrap()[0].owner, None);
+}
+
+#[test]
+fn only_a_copy_that_no_pod_has_had_is_removed() {
+    let filled = || {
+        let one = Fixture::new(None, 1, Stage::Incomplete).unwrap();
+        let opened = one.copy.lease(0).unwrap();
+        one.write();
+        one.sweep();
+        assert_eq!(one.copy.stage().unwrap(), Stage::Incomplete);
+        assert!(one.copy.discard().is_err() && opened.host_scratch.is_dir());
+        one
+    };
+    let is_empty = |path: &Path| path.read_dir().unwrap().next().is_none();
+    let abandoned = filled();
+    abandoned.sweep();
+    assert!(is_empty(&abandoned.copy.root));
+
+    let unwanted = filled();
+    unwanted.copy.complete().unwrap();
+    unwanted.sweep();
+    assert_eq!(unwanted.copy.stage().unwrap(), Stage::Unserved);
+    unwanted.copy.discard().unwrap();
+    assert!(is_empty(&unwanted.copy.root));
+
+    let served = filled();
+    served.copy.complete().and_then(|()| served.copy.serve()).unwrap();
+    assert!(served.copy.discard().is_err());
+    assert_eq!(served.read(), "precious");
+}
+
+#[test]
+fn the_files_of_a_pod_in_an_old_directory_are_never_taken_for_markers() {
+    let mut one = Fixture::new(None, 1, Stage::Served).unwrap();
+    one.copy.place.copy = None;
+    fs::create_dir(one.copy.path()).unwrap();
+    ["incomplete", "unserved", "image"]
+        .iter()
+        .for_each(|name| fs::write(one.copy.path().join(name), "").unwrap());
+    one.sweep();
+    assert_eq!((one.copy.stage().unwrap(), one.copy.extent()), (Stage::Served, None));
+    assert!(one.copy.mount().is_ok() && one.copy.discard().is_err());
+}

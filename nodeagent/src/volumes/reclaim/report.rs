@@ -1,0 +1,165 @@
+//! Tells the cluster about the disk with the volumes, in annotations of the Node. Their values change rarely, so that an idle
+//! node writes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use api_objects::copies::{OVERSIZED, Place, SPACE, STRAY, Space};
+use api_objects::directories::ROOT;
+use json_tree::{Value, json};
+use k8s_openapi::api::core::v1::Node;
+
+use crate::shared::Shared;
+use crate::usage::disk::file_system;
+use crate::volumes::copies::deleted::{self, DeletedVolume};
+use crate::volumes::copies::room::Gauge;
+use crate::volumes::copies::{self, Listed};
+
+/// Items of an annotation. They add about 3 KiB to the Node object.
+const LISTED_MAX: usize = 50;
+/// Time between two reads of all volumes of the node.
+const STRAYS_EVERY: Duration = Duration::from_mins(2);
+/// Time until a suspicion is checked again. During a move, no volume names one of the two copies for a moment.
+const CONFIRM_AFTER: Duration = Duration::from_secs(20);
+
+#[derive(Default)]
+pub(super) struct Reporter {
+    /// The space of each deleted copy, which does not change.
+    deleted: BTreeMap<DeletedVolume, u64>,
+    /// The copies that no volume named at the last check, and whether that was so at the check before.
+    strays: BTreeMap<Place, bool>,
+    checked: Option<Instant>,
+}
+
+/// The value of [`SPACE`] for a Node that has none. It reads no directory, and therefore errs on the side of less room.
+pub async fn first_space(shared: &Shared) -> String {
+    let room = Gauge::new(shared).await.read();
+    json!(copies::space(room, &copies::list().unwrap_or_default(), 0)).to_string()
+}
+
+impl Reporter {
+    pub(super) async fn sync(&mut self, shared: &Shared, node: &Node) -> io::Result<()> {
+        let annotation = |key: &str| node.metadata.annotations.as_ref()?.get(key).map(String::as_str);
+        let Some(directories) = shared.options.metrics.sizes().volumes() else { return Ok(()) };
+        let loose = self.deleted_bytes().await? + directories.values().map(|one| one.used.bytes).sum::<u64>();
+        let (gauge, all) = (Gauge::new(shared).await, copies::list()?);
+        let mut changes = BTreeMap::<&str, Value>::new();
+        let space = copies::space(gauge.read(), &all, loose);
+        if annotation(SPACE).and_then(Space::parse).is_none_or(|reported| differs(reported, space)) {
+            changes.insert(SPACE, json!(space).to_string().into());
+        }
+        let of_directories =
+            directories.iter().filter_map(|(place, one)| Some((place, one.used.bytes, one.size?)));
+        let uses = all.iter().filter_map(use_of_image).chain(of_directories);
+        let oversized = oversized(annotation(OVERSIZED).unwrap_or(""), uses);
+        let strays = self.strays(shared, &all, annotation(STRAY).unwrap_or("")).await;
+        for (key, items) in [(OVERSIZED, oversized), (STRAY, strays)] {
+            let value = Vec::from_iter(items.into_iter().take(LISTED_MAX)).join(",");
+            if value != annotation(key).unwrap_or("") {
+                changes.insert(key, json!(Some(value).filter(|value| !value.is_empty())));
+            }
+        }
+        if changes.is_empty() {
+            Ok(())
+        } else {
+            deleted::patch_node(shared, json!({ "annotations": changes })).await
+        }
+    }
+
+    async fn deleted_bytes(&mut self) -> io::Result<u64> {
+        let all = deleted::all().await?;
+        self.deleted.retain(|known, _| all.binary_search(known).is_ok());
+        let new: Vec<DeletedVolume> = all.into_iter().filter(|one| !self.deleted.contains_key(one)).collect();
+        let count = move || Vec::from_iter(new.into_iter().map(|one| (one.clone(), deleted::bytes(&one))));
+        self.deleted.extend(tokio::task::spawn_blocking(count).await?);
+        Ok(self.deleted.values().sum())
+    }
+
+    /// The copies that no volume has named at two checks in a row, or at one if the Node lists them already.
+    async fn strays(&mut self, shared: &Shared, all: &[Listed], reported: &str) -> BTreeSet<String> {
+        self.strays.retain(|place, _| all.iter().any(|copy| copy.place == *place));
+        let pause =
+            if self.strays.values().all(|is_confirmed| *is_confirmed) { STRAYS_EVERY } else { CONFIRM_AFTER };
+        if self.checked.is_none_or(|at| at.elapsed() >= pause) {
+            self.checked = Some(Instant::now());
+            for Listed { place, .. } in all.iter().filter(|copy| copy.is_complete) {
+                let Ok(volume) = deleted::volume(shared, &place.volume).await else { continue };
+                let was_suspect = self.strays.remove(place).is_some()
+                    || reported.split(',').any(|name| name == place.directory());
+                if volume.is_none_or(|volume| Place::of(&volume).is_some_and(|named| named != *place)) {
+                    self.strays.insert(place.clone(), was_suspect);
+                }
+            }
+        }
+        self.strays
+            .iter()
+            .filter(|(_, is_confirmed)| **is_confirmed)
+            .map(|(place, _)| place.directory())
+            .collect()
+    }
+}
+
+/// Whether the room has changed by more than 5 %.
+fn differs(reported: Space, present: Space) -> bool {
+    reported.has_images != present.has_images
+        || reported.bytes.abs_diff(present.bytes) > (reported.bytes.max(present.bytes) / 20).max(8 << 20)
+}
+
+/// The used part of the size of a mounted image, and the size.
+fn use_of_image(copy: &Listed) -> Option<(&Place, u64, u64)> {
+    let (size, disk) = (copy.image?.size, file_system(&Path::new(ROOT).join(copy.place.files()))?);
+    let used =
+        (u128::from(size) * u128::from(disk.used)).checked_div(u128::from(disk.used + disk.available))?;
+    copy.is_complete.then_some((&copy.place, u64::try_from(used).ok()?, size))
+}
+
+/// The items of [`OVERSIZED`] for copies with their use and size. A volume is listed from 90 % of its size, and until it is
+/// below 85 %. Its number changes when it passes the size, doubles or halves.
+fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Place, u64, u64)>) -> BTreeSet<String> {
+    let pairs = reported.split(',').filter_map(|item| item.split_once('='));
+    let reported: BTreeMap<&str, u64> =
+        pairs.filter_map(|(name, bytes)| Some((name, bytes.parse().ok()?))).collect();
+    let item = |(place, used, size): (&Place, u64, u64)| {
+        let before = reported.get(place.volume.as_str()).copied();
+        let is_similar =
+            |before: &u64| (*before > size) == (used > size) && (before / 2..before * 2).contains(&used);
+        let is_listed = used > size / 100 * if before.is_some() { 85 } else { 90 };
+        is_listed.then(|| (place.volume.clone(), before.filter(is_similar).unwrap_or(used)))
+    };
+    // A stray copy has the name of its volume too.
+    let items: BTreeMap<String, u64> = uses.filter_map(item).collect();
+    items.into_iter().map(|(name, bytes)| format!("{name}={bytes}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_report_of_a_full_volume_changes_rarely() {
+        let (place, mut reported) = (Place::parse("pvc-a").unwrap(), String::new());
+        for (used, expected) in [
+            (900, ""),
+            (910, "pvc-a=910"),
+            (860, "pvc-a=910"),
+            (1000, "pvc-a=910"),
+            (1001, "pvc-a=1001"),
+            (2001, "pvc-a=1001"),
+            (2002, "pvc-a=2002"),
+            (850, ""),
+        ] {
+            reported = oversized(&reported, [(&place, used, 1000)].into_iter()).into_iter().collect();
+            assert_eq!(reported, expected, "{used}");
+        }
+    }
+
+    #[test]
+    fn small_changes_of_the_room_are_not_reported() {
+        let space = |gib: u64| Space { bytes: gib << 30, has_images: true };
+        assert!(!differs(space(100), space(96)));
+        assert!(differs(space(100), space(94)));
+        assert!(differs(space(100), Space { has_images: false, ..space(100) }));
+    }
+}
