@@ -15,7 +15,7 @@ from typing import Any
 
 Component = dict[str, Any]
 TRIPLES = {"amd64": "x86_64-unknown-linux-gnu", "arm64": "aarch64-unknown-linux-gnu"}
-OF_NODES = ["nftables", "iptables", "iproute2", "kmod"]
+OF_NODES = ["nftables", "iptables", "iproute2", "kmod", "e2fsprogs", "xfsprogs"]
 OF_RUNTIME = ["containerd", "runc", "containernetworking-plugins"]
 
 

@@ -125,6 +125,11 @@ provide_for_node() {
     have modprobe || set -- "$@" kmod
     if have ip; then :; elif have apt-get; then set -- "$@" iproute2; else set -- "$@" iproute; fi
     provide "$@"
+    # Without these, a node works, but its volumes are directories without a size limit.
+    set --
+    have mkfs.ext4 || set -- e2fsprogs
+    have mkfs.xfs || set -- "$@" xfsprogs
+    (lenient=yes && provide "$@")
 }
 
 # replace FILE TARGET: by a rename, because the program may be running. An equal file stays, so that its service does not restart.

@@ -101,6 +101,7 @@ pub fn check(wanted: &IntendedUse) -> Vec<Finding> {
     if wanted.has_node {
         findings.extend(kernel::check(wanted));
         findings.push(programs::check(wanted));
+        findings.push(programs::check_volumes());
         findings.extend(runtime::check(wanted));
     }
     findings.extend(ports::check(&wanted.ports));

@@ -61,6 +61,7 @@ pub fn kill_all(cgroup: &str) -> Result<(), Failure> {
         if signal(cgroup, Signal::SIGKILL) == 0 {
             return Ok(());
         }
+        thaw(&Path::new(ROOT).join("freezer").join(cgroup));
         std::thread::sleep(Duration::from_millis(20));
     }
     let running = processes_below(&tracking().join(cgroup));
@@ -93,6 +94,13 @@ fn processes_below(cgroup: &Path) -> Vec<i32> {
         processes.extend(processes_below(&child));
     }
     processes
+}
+
+/// With cgroup v1, a signal does not end a process that a backup has frozen.
+fn thaw(cgroup: &Path) {
+    // The file does not exist with cgroup v2.
+    let _ = std::fs::write(cgroup.join("freezer.state"), "THAWED");
+    children(cgroup).iter().for_each(|child| thaw(child));
 }
 
 fn remove_tree(cgroup: &Path) {

@@ -34,7 +34,7 @@ piped() { curl -fsS "$url/real/install.sh" | sh -s -- "$@"; }
 
 forget containerd runc nft iptables apt-get dnf
 rm -rf /usr/lib/cni /opt/cni /usr/libexec/cni
-for name in modprobe ip; do command -v $name >/dev/null || imitate /usr/bin/$name; done
+for name in modprobe ip mkfs.ext4 mkfs.xfs; do command -v $name >/dev/null || imitate /usr/bin/$name; done
 : >/run/calls
 
 # A release whose program only records its calls.

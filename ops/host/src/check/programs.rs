@@ -29,3 +29,20 @@ pub(super) fn check(wanted: &IntendedUse) -> Finding {
         Finding::fail("programs", text, format!("apt-get install {}", packages.join(" ")))
     }
 }
+
+/// Whether the volumes of the default class can be images, which limit them to their size.
+pub(super) fn check_volumes() -> Finding {
+    let lacks = |programs: &[&str]| programs.iter().any(|program| shell::find(program).is_none());
+    let unlimited = "so volumes are directories without a size limit";
+    if !std::path::Path::new("/dev/loop-control").exists() {
+        Finding::warn("volumes", format!("the host has no loop devices, {unlimited}"), "modprobe loop")
+    } else if lacks(&["mkfs.ext4", "e2fsck", "resize2fs", "losetup", "mount"]) {
+        let fix = "apt-get install e2fsprogs xfsprogs mount";
+        Finding::warn("volumes", format!("e2fsprogs or losetup is missing, {unlimited}"), fix)
+    } else if lacks(&["mkfs.xfs", "xfs_growfs"]) {
+        let text = "xfsprogs is missing, so large volumes get ext4, whose backups pause pods for longer";
+        Finding::warn("volumes", text, "apt-get install xfsprogs")
+    } else {
+        Finding::ok("volumes", "the host has loop devices, e2fsprogs and xfsprogs")
+    }
+}

@@ -54,6 +54,7 @@ pub fn uninstall(
     let has_bridge = Path::new("/etc/cni/net.d/10-kontiki.conflist").exists();
     let pods = own_runtime::remove_pods()?
         + run(async { nodeagent::uninstall(&options).await.step("cannot remove the pods of this node") })?;
+    nodeagent::leftovers::unmount_volumes().step("cannot unmount the volumes of this node")?;
     running.done(&format!("{pods} pods removed"));
     let had_runtime = own_runtime::is_installed();
     own_runtime::remove(keep_data)?;
