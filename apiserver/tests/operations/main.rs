@@ -12,6 +12,7 @@ mod limit;
 #[path = "../loopback/mod.rs"]
 mod loopback;
 mod network;
+mod node_streams;
 mod nodes;
 mod outside;
 mod readers;

@@ -3,9 +3,12 @@
 use super::{SHOP, UNDELETE_SHOP, move_in, move_out};
 use crate::loopback::must;
 use crate::{NONE, object, server};
+use api_objects::copies::{self, LOCK};
 use api_objects::directories::{self, KEPT, PROVISIONED_BY, PROVISIONER, RECLAIMING, RELEASED};
+use api_objects::volume_backups::INTERVAL;
 use apiserver::{ApiServer, Local};
 use json_tree::{Value, json};
+use tower::ServiceExt as _;
 
 const CLAIMS: &str = "/api/v1/namespaces/shop/persistentvolumeclaims";
 const CLAIM: &str = "/api/v1/namespaces/shop/persistentvolumeclaims/data";
@@ -24,6 +27,10 @@ struct Shop {
 impl Shop {
     /// A namespace with a claim that is bound to a volume of this provisioner.
     async fn open(provisioner: &str, policy: &str) -> Self {
+        Self::with_copy(provisioner, policy, None).await
+    }
+
+    async fn with_copy(provisioner: &str, policy: &str, copy: Option<&str>) -> Self {
         let (api, admin) = server().await;
         let tenant = move_in(&api, &admin, "first").await;
         let node = json!({"metadata": {"name": "n", "labels": {directories::HOSTNAME: "n"}}});
@@ -34,17 +41,14 @@ impl Shop {
             "spec": {"volumeName": "pvc-a", "accessModes": modes, "resources": {"requests": size}},
         });
         let owner = must(&tenant, 201, "POST", CLAIMS, &claim).await["metadata"]["uid"].take();
-        let term =
-            json!({"matchExpressions": [{"key": directories::HOSTNAME, "operator": "In", "values": ["n"]}]});
-        let volume = json!({
+        let mut volume = json!({
             "metadata": {"name": "pvc-a", "annotations": {PROVISIONED_BY: provisioner}},
             "spec": {
                 "accessModes": modes, "capacity": size, "persistentVolumeReclaimPolicy": policy,
-                "hostPath": {"path": "/var/lib/kontiki/volumes/pvc-a"},
-                "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
                 "claimRef": {"namespace": "shop", "name": "data", "uid": owner},
             },
         });
+        copies::Place { volume: "pvc-a".to_owned(), copy: copy.map(str::to_owned) }.assign(&mut volume, "n");
         must(&admin, 201, "POST", "/api/v1/persistentvolumes", &volume).await;
         Self { api, admin, tenant, owner: owner.as_str().expect("a uid").to_owned() }
     }
@@ -237,4 +241,59 @@ async fn a_stateful_set_comes_back_with_the_claims_that_have_gone_with_it() {
     }
     let report = must(&tenant, 200, "POST", undelete, NONE).await;
     assert_eq!(crate::column(&report["items"], "/name"), json!(["db", "data-db-0"]));
+}
+
+#[tokio::test]
+async fn a_copy_comes_back_without_the_lock_of_an_earlier_operation() {
+    let shop = Shop::with_copy(PROVISIONER, "Delete", Some("a1")).await;
+    shop.annotate(VOLUME, json!({LOCK: "a2"})).await;
+    shop.remove(CLAIM).await;
+    shop.reclaim().await;
+    assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
+    let volume = must(&shop.admin, 200, "GET", VOLUME, NONE).await;
+    assert_eq!(copies::Place::of(&volume).and_then(|place| place.copy).as_deref(), Some("a1"));
+    assert_eq!(directories::annotation(&volume, LOCK), None);
+}
+
+#[tokio::test]
+async fn the_interval_of_a_claim_is_checked() {
+    let shop = Shop::open(PROVISIONER, "Delete").await;
+    for (value, code) in [("15m", 200), ("never", 200), ("30s", 422), ("hourly", 422), ("", 422)] {
+        let patch = json!({"metadata": {"annotations": {INTERVAL: value}}});
+        let answer = must(&shop.tenant, code, "PATCH", CLAIM, &patch).await;
+        if code == 422 {
+            let field = format!("metadata.annotations[{INTERVAL}]");
+            crate::assert_says(
+                &answer,
+                &format!("{field}: Invalid value: {value:?}: expected a time of at least 1m"),
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_drain_is_told_how_to_move_a_volume() {
+    let shop = Shop::with_copy(PROVISIONER, "Delete", Some(copies::FIRST)).await;
+    let pods = format!("{SHOP}/pods");
+    crate::send(
+        &shop.admin,
+        "POST",
+        &format!("{SHOP}/serviceaccounts"),
+        &object("ServiceAccount", "default"),
+    )
+    .await;
+    for (name, is_cordoned) in [("a", false), ("b", true)] {
+        must(&shop.admin, 200, "PATCH", NODE, &json!({"spec": {"unschedulable": is_cordoned}})).await;
+        let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+        let spec = json!({"nodeName": "n", "volumes": volumes, "containers": [{"name": "c", "image": "i"}]});
+        must(&shop.admin, 201, "POST", &pods, &json!({"metadata": {"name": name}, "spec": spec})).await;
+        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
+        let request =
+            http::Request::post(format!("{pods}/{name}/eviction")).header("content-type", "application/json");
+        let request = request.body(axum::body::Body::from(eviction.to_string())).expect("a request");
+        let reply = shop.admin.clone().oneshot(request).await.expect("never fails");
+        let warnings = apiserver::Client::warnings(reply.headers()).concat();
+        assert_eq!(reply.status(), 201);
+        assert_eq!(warnings.ends_with("kontiki volume move --from-node n"), is_cordoned, "{warnings}");
+    }
 }
