@@ -21,9 +21,15 @@ use super::table;
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 const FINDINGS_SHOWN_MAX: usize = 20;
 /// The commands in advice that find their cluster as this one does, and those that only know kubeconfigs.
-const OF_OPERATORS: [&str; 5] =
-    ["kontiki member ", "kontiki backup schedule ", "kontiki cert ", "kontiki secrets ", "kontiki upgrade "];
-const OF_USERS: [&str; 2] = ["kubectl ", "kontiki top "];
+const OF_OPERATORS: [&str; 6] = [
+    "kontiki member ",
+    "kontiki backup schedule ",
+    "kontiki cert ",
+    "kontiki secrets ",
+    "kontiki upgrade ",
+    "kontiki volume ",
+];
+const OF_USERS: [&str; 3] = ["kubectl ", "kontiki config set volume-", "kontiki top "];
 
 #[derive(Debug, Args)]
 pub(super) struct Status {

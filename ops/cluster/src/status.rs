@@ -2,6 +2,7 @@
 
 mod custom_dns;
 mod report;
+mod volumes;
 mod workers;
 
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ use crate::manifests::{FileState, manifest_states};
 use crate::peers::{ListedMember, Membership};
 
 pub use report::Reporter;
+pub use volumes::{Volumes, age};
 pub use workers::failing_pods;
 
 /// The advice for a server whose log has the cause.
@@ -69,6 +71,9 @@ pub struct Facts {
     /// The Ingresses whose protecting annotations are not applied, and the fixes.
     #[serde(skip)]
     pub ingresses: Vec<(String, &'static str)>,
+    /// The volumes, with their nodes, claims and operations.
+    #[serde(skip)]
+    pub volumes: Volumes,
     /// What the API has answered in the place of the nodes and pods.
     #[serde(skip)]
     pub refusal: Option<String>,
@@ -185,7 +190,7 @@ impl Facts {
                 return;
             }
             match workers::workers(client).await {
-                Ok(workers) => {
+                Ok((workers, nodes)) => {
                     let workers = self.workers.insert(workers);
                     match manifest_states(client).await {
                         Ok(states) => self.manifests = states,
@@ -194,6 +199,10 @@ impl Facts {
                     self.unused_dns = custom_dns::unused(client).await;
                     // A user who may not read the compiled rules does not get these findings.
                     self.ingresses = ingress::unprotected(client).await.unwrap_or_default();
+                    match Volumes::read(client, nodes).await {
+                        Ok(volumes) => self.volumes = volumes,
+                        Err(error) => tracing::warn!(%error, "cannot read the state of the volumes"),
+                    }
                     workers.failing_pods = failing.await;
                 }
                 Err(error) => self.refusal = Some(runtime::failure::message(&error)),
@@ -232,6 +241,7 @@ impl Facts {
         found.extend(self.backup_finding(now));
         found.extend(self.limit_findings());
         found.extend(self.unreadable.iter().flat_map(unreadable_findings));
+        found.extend(self.volumes.findings(self.backups.schedule.is_some(), now));
         found.extend(self.content_findings());
         found.extend(self.workers.iter().flat_map(Workers::findings));
         found.sort_by_key(|finding| std::cmp::Reverse(finding.health));

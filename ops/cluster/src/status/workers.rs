@@ -28,7 +28,8 @@ struct Pod {
     status: Value,
 }
 
-pub(super) async fn workers(client: &Client) -> Result<Workers, kube::Error> {
+/// Also returns the nodes, which the findings about volumes need.
+pub(super) async fn workers(client: &Client) -> Result<(Workers, Vec<Object>), kube::Error> {
     let nodes = client.list::<Object>(&NODES, "", &[]).await?.items;
     let pods = client.list::<Object>(&PODS, "", &[("fieldSelector", "status.phase=Pending")]).await?.items;
     let is_ready = |node: &&Object| {
@@ -38,12 +39,13 @@ pub(super) async fn workers(client: &Client) -> Result<Workers, kube::Error> {
     };
     let unready_nodes =
         nodes.iter().filter(|node| !is_ready(node)).map(|node| troubled(node, "Ready")).collect();
-    Ok(Workers {
+    let workers = Workers {
         nodes: nodes.len(),
         unready_nodes,
         pending_pods: pods.iter().map(|pod| troubled(pod, "PodScheduled")).collect(),
         failing_pods: None,
-    })
+    };
+    Ok((workers, nodes))
 }
 
 /// The pods with a container that keeps failing. It reads all pods, one page at a time.
