@@ -5,6 +5,7 @@
 //! of the snapshot, and the user must restart those clients.
 
 pub mod manifests;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
@@ -71,7 +72,7 @@ pub struct Report {
     pub warnings: Vec<String>,
 }
 
-/// Whether an object of kube-system holds the addresses, keys or tokens of the present servers. Other servers must not use it.
+/// Whether an object of kube-system holds the addresses, keys, tokens or work of the present servers. Other servers must not use it.
 pub(crate) fn is_of_servers(key: &Key, tree: &Value) -> bool {
     const MAPS: [&str; 6] =
         ["backup", "encryption", "encryption-removal", "server-token", "servers", "signing-keys"];
@@ -79,7 +80,10 @@ pub(crate) fn is_of_servers(key: &Key, tree: &Value) -> bool {
         STANDARD.decode(tree["data"]["auth-extra-groups"].as_str().unwrap_or_default()).unwrap_or_default();
     let is_token = apiserver::signing::TOKEN_GROUPS.iter().any(|group| group.as_bytes() == groups);
     match &*key.resource {
-        "configmaps" => key.name.strip_prefix("kontiki-").is_some_and(|name| MAPS.contains(&name)),
+        "configmaps" => {
+            key.name.strip_prefix("kontiki-").is_some_and(|name| MAPS.contains(&name))
+                || key.name.starts_with(api_objects::copies::OPERATION)
+        }
         "secrets" => {
             is_token || key.name.starts_with("kontiki-invitation-") || &*key.name == "kontiki-server-token"
         }
@@ -127,6 +131,11 @@ pub async fn to_etcd(
         write_snapshot(member.view(), &converter, (encryption, &unfinished.join(SNAPSHOT)), &mut report)?;
         write_keys(server, front_proxy(member.view(), &converter)?, &unfinished.join("pki"), &mut report)?;
         note_settings(server, member.view(), &mut report)?;
+        let stored = member.view().list("persistentvolumes", None, None);
+        // The snapshot has been written, so each can be read.
+        report
+            .warnings
+            .extend(volumes::warnings(stored.filter_map(|entry| converter.tree(&entry.object).ok())));
         let written = read_back(&unfinished.join(SNAPSHOT), report.objects).step(&what)?;
         if let Some(etcd) = running {
             etcd.fill(&written).await?;

@@ -17,9 +17,11 @@ const OF_ONE_LIFE: [&str; 10] = [
     "status",
 ];
 /// The beginnings of annotations that kubectl and controllers write.
-const ANNOTATIONS: [&str; 8] = [
+const ANNOTATIONS: [&str; 10] = [
     "deployment.kubernetes.io/revision",
     "deprecated.daemonset.template.generation",
+    api_objects::copies::LOCK,
+    api_objects::provisioning::FILLED_BY,
     "kubectl.kubernetes.io/last-applied-configuration",
     "kubernetes.io/service-account.uid",
     "pv.kubernetes.io/b",
