@@ -101,7 +101,8 @@ impl Prepared {
             peers.serve(&store, &peering)?;
             peers.admitted(&store).await?;
             let (pages, accepted) = peers.pages(&material.authority, backups.clone(), ask_keys)?;
-            api_config.host = Some(Arc::new(Reporter::new(peers, backups.clone())));
+            api_config.host =
+                Some(Arc::new(metrics::WithVolumes(Reporter::new(peers, backups.clone()), keys.clone())));
             (api_config.own_pages, server_token) = (Some(pages), Some(accepted));
             advertising.authority_pem = Some(material.authority.certificate_pem());
             renewal.add_peers(peers.material());
@@ -226,6 +227,8 @@ fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Val
         data = json_tree::json!({});
     }
     data["ingress-annotations"] = "apply".into();
+    data[api_objects::copies::SETTING.0] = "true".into();
+    data[api_objects::volume_backups::SETTING.0] = "1h".into();
     if let Some(limit) = (is_founded && is_installed).then(apiserver::memory_limit_of_host).flatten() {
         data["memory-limit"] = limit.into();
     }
