@@ -67,9 +67,17 @@ impl Frame {
             Self::Control(message) => (CONTROL, serde_json::to_vec(message)?.into()),
             Self::Data(content) => (DATA, content.clone()),
         };
-        let [a, b, c, d] = u32::try_from(content.len()).unwrap_or(u32::MAX).to_be_bytes();
+        Self::head(kind, content.len()).map(|head| (head, content))
+    }
+
+    pub(crate) fn data_head(length: usize) -> io::Result<[u8; 5]> {
+        Self::head(DATA, length)
+    }
+
+    fn head(kind: u8, length: usize) -> io::Result<[u8; 5]> {
+        let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
         let head = [kind, a, b, c, d];
-        Self::length(head).map(|_| (head, content))
+        Self::length(head).map(|_| head)
     }
 }
 

@@ -4,6 +4,9 @@
 //! that stream. The end of the stream cancels the order.
 
 use api_objects::copies::Place;
+use aws_lc_rs::hmac;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -108,7 +111,7 @@ pub enum Message {
 pub struct Progress {
     /// Bytes of files that are done.
     pub bytes: u64,
-    /// Bytes of all files; 0 while they are unknown.
+    /// Bytes of all files; 0 while they are unknown. For `Send` it is what the copy must hold: without holes, and with each inode once.
     pub total: u64,
 }
 
@@ -133,8 +136,22 @@ pub struct Snapshot {
     pub time: Timestamp,
     /// The size of its files.
     pub bytes: u64,
-    /// As in [`BackupSource`].
+    /// Those of [`BackupSource`], sorted.
     pub tags: Vec<String>,
+}
+
+impl RepositoryKey {
+    /// The key of a volume's repository. The password is random and long, so it needs no slow hash function.
+    ///
+    /// Existing repositories can be opened only while this function stays as it is.
+    pub fn derive(password: &str, volume: &str) -> Self {
+        let password = hmac::Key::new(hmac::HMAC_SHA512, password.as_bytes());
+        Self(STANDARD.encode(hmac::sign(&password, format!("kontiki volume repository {volume}").as_bytes())))
+    }
+
+    pub(crate) fn bytes(&self) -> Option<[u8; 64]> {
+        STANDARD.decode(&self.0).ok()?.try_into().ok()
+    }
 }
 
 impl std::fmt::Debug for RepositoryKey {

@@ -1,0 +1,99 @@
+//! The list of a volume's files for one pass, and where their content is.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use serde::{Deserialize, Serialize};
+
+use super::capture::{Captured, Slot};
+use crate::failure::{Result, quoted};
+use crate::link::lock;
+use crate::tree::{Contents, Entry, Log, Root};
+
+pub(crate) struct View {
+    /// In the order of a walk. The first is the top directory.
+    pub records: Log<Record>,
+    pub summary: Summary,
+    pub(super) root: Arc<Root>,
+    pub(super) captured: Option<Captured>,
+    pub(super) missed: Mutex<Missed>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// The position in the list.
+    pub number: u64,
+    pub entry: Entry,
+    pub content: Content,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Content {
+    /// The pass before has copied it.
+    Same,
+    /// It is in the volume, where any change would be noticed.
+    New,
+    /// It is in the volume, and may change unnoticed. A later pass copies it again.
+    Hot,
+    /// It is in a copy. The file in the volume may since have changed unnoticed.
+    Captured(Slot),
+}
+
+#[derive(Default)]
+pub(crate) struct Summary {
+    /// Whether anything differs from the view before.
+    pub differs: bool,
+    /// The size of all files, without holes and with each inode once.
+    pub data_bytes: u64,
+    /// The sum of the lengths of the files that are new or captured.
+    pub due_length: u64,
+    pub(super) new_files: u64,
+    /// These sizes are without holes.
+    pub(super) new_bytes: u64,
+    pub(super) hot_bytes: u64,
+    /// The number of mount points, and the first.
+    pub(super) mounts: Option<(u64, String)>,
+}
+
+#[derive(Default)]
+pub(super) struct Missed {
+    pub numbers: BTreeSet<u64>,
+    reason: Option<String>,
+}
+
+impl View {
+    /// Opens a regular file. A captured one can be opened only once.
+    pub fn open(&self, record: &Record) -> io::Result<Contents> {
+        match (record.content, &self.captured) {
+            (Content::Captured(slot), Some(captured)) => captured.open(slot, record.entry.bytes()),
+            _ => Contents::open(&self.root, &record.entry),
+        }
+    }
+
+    /// Notes that the copy of a file is missing or inexact. After a live pass it counts as changed, and the last pass fails.
+    pub fn miss(&self, record: &Record, error: &io::Error) {
+        let mut missed = lock(&self.missed);
+        missed.numbers.insert(record.number);
+        missed.reason.get_or_insert_with(|| format!("cannot read {}: {error}", quoted(&record.entry.path)));
+    }
+
+    pub fn missed_count(&self) -> u64 {
+        lock(&self.missed).numbers.len() as u64
+    }
+
+    /// Returns the result of the last pass, with the first cause if it has failed.
+    pub(super) fn check(&self, result: Result<()>) -> Result<()> {
+        let Some(reason) = lock(&self.missed).reason.clone() else { return result };
+        self.captured.as_ref().map_or(Ok(()), Captured::check).and(Err(reason))
+    }
+}
+
+impl Summary {
+    pub(super) fn warning(&self) -> Option<String> {
+        let (count, first) = self.mounts.as_ref()?;
+        Some(format!(
+            "other file systems are mounted in the volume and were left out: {count}, the first at {first}"
+        ))
+    }
+}

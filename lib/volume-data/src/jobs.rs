@@ -1,0 +1,120 @@
+//! What a worker is asked to do. A job has the paths of one host, and never leaves that host.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::orders::{RepositoryKey, Stillness};
+
+/// The longest pause of an application, after which the job fails. With the default settings, a liveness probe restarts a container
+/// that does not reply for a little longer.
+pub const PAUSE_MAX: Duration = Duration::from_secs(20);
+/// How long unused packs stay in a repository. A restore that began before they were replaced has this long to read them.
+pub const PRUNE_GRACE: Duration = Duration::from_hours(6);
+
+/// The work of one worker.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Job {
+    /// Backs up volumes at one instant.
+    Backup {
+        /// The volumes, in the order of their repositories.
+        volumes: Vec<BackupVolume>,
+        /// Room for the files that change during the backup.
+        scratch: Scratch,
+        /// The host name in the snapshots.
+        host: String,
+    },
+    /// Fills a directory from a backup.
+    Restore {
+        /// An empty directory.
+        files: PathBuf,
+        /// Opens the repository.
+        key: RepositoryKey,
+        /// The id of the snapshot.
+        snapshot: String,
+    },
+    /// Writes the files of a volume for [`Job::Receive`].
+    Send {
+        /// The volume.
+        source: Source,
+        /// Room for the files that change during the job.
+        scratch: Scratch,
+        /// How the files are kept from changing.
+        stillness: Stillness,
+    },
+    /// Fills a directory from the data of [`Job::Send`].
+    Receive {
+        /// An empty directory.
+        files: PathBuf,
+    },
+    /// Works on repository 0 without any volume.
+    Maintain {
+        /// Opens the repository.
+        key: RepositoryKey,
+        /// What to do.
+        task: Task,
+    },
+}
+
+/// A volume of a backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BackupVolume {
+    /// The files.
+    pub source: Source,
+    /// Opens the repository.
+    pub key: RepositoryKey,
+    /// The tags of the snapshot.
+    pub tags: Vec<String>,
+}
+
+/// A volume to read.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Source {
+    /// The directory that pods see.
+    pub files: PathBuf,
+    /// A directory on the same file system and outside of `files`, for unnamed clones of files. It must be `None` if a hook may
+    /// freeze the file system, because creating a clone would then block.
+    pub reflinks: Option<PathBuf>,
+}
+
+/// Room on the host for unnamed files, which disappear with the worker.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Scratch {
+    /// An existing directory.
+    pub directory: PathBuf,
+    /// The limit for copies of changed files.
+    pub bytes_max: u64,
+}
+
+/// Work on a repository.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Task {
+    /// Creates the repository, or what an interrupted attempt has left out. Several servers may do this at once.
+    Init {
+        /// Opens the repository with restic.
+        password: String,
+    },
+    /// Lists the snapshots, the oldest first. A repository that does not exist has none.
+    Snapshots,
+    /// Removes snapshots, marks the packs that are no longer used, and deletes those that were marked long enough ago.
+    Prune {
+        /// The ids of the snapshots to remove.
+        forget: Vec<String>,
+        /// How long a pack stays marked; see [`PRUNE_GRACE`].
+        grace: Duration,
+    },
+    /// Reads and checks all data, and lists the snapshots.
+    Verify,
+}
+
+impl std::fmt::Debug for Task {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(match self {
+            Self::Init { .. } => "Init",
+            Self::Snapshots => "Snapshots",
+            Self::Prune { .. } => "Prune",
+            Self::Verify => "Verify",
+        })
+    }
+}

@@ -1,0 +1,169 @@
+//! A worker's end of its pipes. All calls block, and any thread may make them.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+
+use bytes::Bytes;
+
+use crate::failure::{Context as _, Result};
+use crate::frames::{self, Frame};
+use crate::orders::{Message, Progress};
+use crate::requests::{Action, Reply, Request};
+
+/// Data frames that are read ahead.
+const QUEUED_MAX: usize = 4;
+const CLOSED: &str = "the connection to the server has ended";
+
+pub(crate) struct Link {
+    output: Mutex<File>,
+    data: Mutex<mpsc::Receiver<Bytes>>,
+    held: Mutex<mpsc::Receiver<()>>,
+    is_broken: AtomicBool,
+    bytes: AtomicU64,
+    total: AtomicU64,
+}
+
+/// The data frames as one stream of bytes.
+pub(crate) struct Stream<'a> {
+    link: &'a Link,
+    unread: Bytes,
+}
+
+impl Link {
+    /// Starts a thread that reads the input until it ends.
+    pub fn new(mut input: File, output: File) -> Arc<Self> {
+        let (data_sender, data) = mpsc::sync_channel(QUEUED_MAX);
+        let (held_sender, held) = mpsc::sync_channel(1);
+        std::thread::spawn(move || {
+            while let Ok(frame) = read_frame(&mut input) {
+                // The input is drained also after the job has ended, so that the parent can go on to read the result.
+                match frame {
+                    Frame::Data(bytes) => drop(data_sender.send(bytes)),
+                    Frame::Control(Message::Held) => drop(held_sender.try_send(())),
+                    Frame::Control(_) => {}
+                }
+            }
+        });
+        Arc::new(Self {
+            output: Mutex::new(output),
+            data: Mutex::new(data),
+            held: Mutex::new(held),
+            is_broken: AtomicBool::new(false),
+            bytes: AtomicU64::new(0),
+            total: AtomicU64::new(0),
+        })
+    }
+
+    pub fn say(&self, message: Message) -> Result<()> {
+        self.write(&Frame::Control(message)).cannot("write to the server")
+    }
+
+    /// Returns when the files no longer change.
+    pub fn hold(&self) -> Result<()> {
+        self.say(Message::Hold)?;
+        lock(&self.held).recv().map_err(|_| CLOSED.to_owned())
+    }
+
+    /// Whether the parent has stopped reading, which cancels the job.
+    pub fn is_broken(&self) -> bool {
+        self.is_broken.load(Ordering::Relaxed)
+    }
+
+    pub fn expect_bytes(&self, bytes: u64) {
+        self.total.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn set_total(&self, bytes: u64) {
+        self.total.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn advance(&self, bytes: u64) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn progress(&self) -> Progress {
+        let (bytes, total) = (self.bytes.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed));
+        Progress { bytes: if total == 0 { bytes } else { bytes.min(total) }, total }
+    }
+
+    /// Sends a request, and returns the content of the reply. `None` is a missing file.
+    pub fn request(&self, repository: usize, action: Action, content: &[Bytes]) -> Result<Option<Bytes>> {
+        // The lock lets one thread at a time have a request under way.
+        let data = lock(&self.data);
+        let request = Request { repository, action, bytes: content.iter().map(Bytes::len).sum() };
+        self.write_request(&request, content).map_err(|_| CLOSED)?;
+        let head = data.recv().map_err(|_| CLOSED)?;
+        match serde_json::from_slice(&head).cannot("read the reply of the server")? {
+            Reply::Missing => Ok(None),
+            Reply::Failed(reason) => Err(reason),
+            Reply::Content(bytes) => {
+                let mut content = Vec::with_capacity(bytes);
+                while content.len() < bytes {
+                    content.extend_from_slice(&data.recv().map_err(|_| CLOSED)?);
+                }
+                Ok(Some(content.into()))
+            }
+        }
+    }
+
+    pub fn stream(&self) -> Stream<'_> {
+        Stream { link: self, unread: Bytes::new() }
+    }
+
+    fn write_request(&self, request: &Request, content: &[Bytes]) -> io::Result<()> {
+        /// The blobs of small files are joined into frames of this size.
+        const JOINED_BYTES: usize = 128 << 10;
+        self.write(&Frame::Data(serde_json::to_vec(request)?.into()))?;
+        let mut stream = io::BufWriter::with_capacity(JOINED_BYTES.min(request.bytes), self.stream());
+        content.iter().try_for_each(|part| stream.write_all(part))?;
+        stream.flush()
+    }
+
+    fn write(&self, frame: &Frame) -> io::Result<()> {
+        let (head, content) = frame.encode()?;
+        self.write_parts(head, &content)
+    }
+
+    fn write_parts(&self, head: [u8; 5], content: &[u8]) -> io::Result<()> {
+        let mut output = lock(&self.output);
+        let written = output.write_all(&head).and_then(|()| output.write_all(content));
+        written.inspect_err(|_| self.is_broken.store(true, Ordering::Relaxed))
+    }
+}
+
+impl Read for Stream<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.unread.is_empty() {
+            self.unread = lock(&self.link.data).recv().map_err(|_| io::Error::other(CLOSED))?;
+        }
+        let part = self.unread.split_to(self.unread.len().min(buffer.len()));
+        buffer[..part.len()].copy_from_slice(&part);
+        Ok(part.len())
+    }
+}
+
+impl Write for Stream<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let part = &bytes[..bytes.len().min(frames::BYTES_MAX)];
+        self.link.write_parts(Frame::data_head(part.len())?, part).map(|()| part.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A panic ends the job anyway, and the threads that are left must be able to end.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn read_frame(input: &mut File) -> io::Result<Frame> {
+    let mut head = [0; 5];
+    input.read_exact(&mut head)?;
+    let mut content = vec![0; Frame::length(head)?];
+    input.read_exact(&mut content)?;
+    Frame::decode(head, content)
+}

@@ -1,0 +1,322 @@
+//! One repository as rustic sees it: passes its reads and writes to the server, and saves round trips.
+
+use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use rustic_core::repofile::{MasterKey, SnapshotFile, SnapshotId};
+use rustic_core::{
+    BytesList, Credentials, ErrorKind, FileType, Id, OpenStatus, ReadBackend, Repository, RepositoryBackends,
+    RepositoryOptions, RusticError, RusticResult, WriteBackend,
+};
+
+use crate::failure::{Context as _, Result};
+use crate::link::{Link, lock};
+use crate::orders::{RepositoryKey, Snapshot};
+use crate::requests::{Action, FILE_BYTES_MAX, Kind, Name};
+
+/// The compressed directories and the index of about 200,000 files.
+const CACHE_BYTES_MAX: usize = 32 << 20;
+
+pub(super) struct Backend {
+    link: Arc<Link>,
+    number: usize,
+    pub credentials: Credentials,
+    cache: Mutex<Cache>,
+    /// Blobs that are about to be read, by pack and offset.
+    prefetched: Mutex<HashMap<(Id, u32), Bytes>>,
+    /// The last snapshot that rustic has written. It stays here until [`Self::publish`].
+    draft: Mutex<Option<(Name, Bytes)>>,
+    /// The first error. rustic ignores some errors, and replaces others with their consequences.
+    failure: Mutex<Option<String>>,
+}
+
+/// Whole files. The oldest is evicted first.
+#[derive(Default)]
+struct Cache {
+    files: HashMap<Name, Bytes>,
+    order: VecDeque<Name>,
+    bytes: usize,
+}
+
+impl Backend {
+    pub fn new(link: &Arc<Link>, number: usize, key: &RepositoryKey) -> Result<Arc<Self>> {
+        let key = key.bytes().ok_or("the key of the repository is invalid")?;
+        let mut master = MasterKey::new();
+        (master.encrypt, master.mac.k, master.mac.r) =
+            (key[..32].to_vec(), key[32..48].to_vec(), key[48..].to_vec());
+        // Poly1305 ignores these bits, and restic stores them as zeros.
+        [3, 7, 11, 15].into_iter().for_each(|at| master.mac.r[at] &= 0x0f);
+        [4, 8, 12].into_iter().for_each(|at| master.mac.r[at] &= 0xfc);
+        Ok(Arc::new(Self {
+            link: link.clone(),
+            number,
+            credentials: Credentials::Masterkey(master),
+            cache: Mutex::default(),
+            prefetched: Mutex::default(),
+            draft: Mutex::default(),
+            failure: Mutex::default(),
+        }))
+    }
+
+    pub fn exists(&self) -> Result<bool> {
+        Ok(self.fetch(Name { kind: Kind::Config, id: Id::default() })?.is_some())
+    }
+
+    pub fn unopened(self: &Arc<Self>) -> Result<Repository<()>> {
+        let backends = RepositoryBackends::new(self.clone(), None);
+        self.explain(
+            "open the repository",
+            Repository::new(&RepositoryOptions::default().no_cache(true), &backends),
+        )
+    }
+
+    pub fn open(self: &Arc<Self>) -> Result<Repository<OpenStatus>> {
+        if !self.exists()? {
+            return Err("the destination has no repository for the volume".to_owned());
+        }
+        self.unopened()?.open(&self.credentials).map_err(|_| {
+            "cannot decrypt the configuration of the repository: it is damaged, or was written with other keys".to_owned()
+        })
+    }
+
+    /// Opens the repository and reads its index. A prune may replace index files between listing and reading them.
+    pub fn indexed<T>(self: &Arc<Self>, read: fn(Repository<OpenStatus>) -> RusticResult<T>) -> Result<T> {
+        const ATTEMPTS_MAX: usize = 3;
+        let attempt = || self.explain("read the index of the repository", read(self.open()?));
+        (1..ATTEMPTS_MAX).fold(attempt(), |result, _| result.or_else(|_| attempt()))
+    }
+
+    /// All snapshots, the oldest first. A damaged one gets a warning, so that it does not make the others unusable.
+    pub fn snapshots(self: &Arc<Self>, warnings: &mut Vec<String>) -> Result<Vec<SnapshotFile>> {
+        let (repository, mut snapshots) = (self.open()?, Vec::new());
+        for (id, _) in self.files(Kind::Snapshot)? {
+            if self.fetch(Name { kind: Kind::Snapshot, id })?.is_none() {
+                continue;
+            }
+            let id = SnapshotId::from(id);
+            match self.explain(&format!("read the snapshot {id}"), repository.get_file::<SnapshotFile>(&id)) {
+                Ok(snapshot) => snapshots.push(SnapshotFile { id, ..snapshot }),
+                Err(reason) if warnings.is_empty() => warnings.push(reason),
+                Err(_) => {}
+            }
+        }
+        snapshots.sort_by_key(|snapshot| (snapshot.time.timestamp(), snapshot.id));
+        Ok(snapshots)
+    }
+
+    /// Returns a result of rustic, or the first error of the server since the last call.
+    pub fn explain<T>(&self, operation: &str, result: RusticResult<T>) -> Result<T> {
+        match (lock(&self.failure).take(), result) {
+            (Some(failure), _) => Err(failure),
+            (None, result) => result.map_err(|error| one_line(&error.display_log())).cannot(operation),
+        }
+    }
+
+    pub fn has_failed(&self) -> bool {
+        lock(&self.failure).is_some() || self.link.is_broken()
+    }
+
+    pub fn files(&self, kind: Kind) -> Result<Vec<(Id, u32)>> {
+        let operation = format!("list {} at the destination", kind.directory());
+        let listed = self.link.request(self.number, Action::List(kind), &[]).cannot(&operation)?;
+        serde_json::from_slice(&listed.unwrap_or_default()).cannot(&operation)
+    }
+
+    /// Reads a file, and checks it against its name.
+    pub fn whole(&self, name: Name) -> Result<Bytes> {
+        if let Some((_, content)) = lock(&self.draft).as_ref().filter(|(draft, _)| *draft == name) {
+            return Ok(content.clone());
+        }
+        if let Some(content) = lock(&self.cache).files.get(&name).filter(|_| name.kind != Kind::Snapshot) {
+            return Ok(content.clone());
+        }
+        let content = self.fetch(name)?.ok_or_else(|| missing(name))?;
+        if name.fits(&content) {
+            Ok(content)
+        } else {
+            Err(format!("the file {} of the repository is damaged", name.path()))
+        }
+    }
+
+    pub fn part(&self, name: Name, range: Range<u32>) -> Result<Bytes> {
+        let action = Action::Read(name, Some(range.start.into()..range.end.into()));
+        let part = self
+            .link
+            .request(self.number, action, &[])
+            .cannot(&reading(name))?
+            .ok_or_else(|| missing(name))?;
+        if part.len() == range.len() { Ok(part) } else { Err(too_short(name)) }
+    }
+
+    pub fn set_prefetched(&self, blobs: HashMap<(Id, u32), Bytes>) {
+        *lock(&self.prefetched) = blobs;
+    }
+
+    /// Sends the draft to the server, and returns its id.
+    pub fn publish(&self) -> Result<Id> {
+        let (name, content) = lock(&self.draft).take().ok_or("the backup has no snapshot")?;
+        self.put(name, &[content]).map(|()| name.id)
+    }
+
+    /// Reads a file without checking it. Only snapshots are cached if they are damaged, and these are checked at each use.
+    fn fetch(&self, name: Name) -> Result<Option<Bytes>> {
+        if let Some(content) = lock(&self.cache).files.get(&name) {
+            return Ok(Some(content.clone()));
+        }
+        let content = self.link.request(self.number, Action::Read(name, None), &[]).cannot(&reading(name))?;
+        if let Some(content) =
+            content.as_ref().filter(|content| name.kind == Kind::Snapshot || name.fits(content))
+        {
+            lock(&self.cache).insert(name, content.clone());
+        }
+        Ok(content)
+    }
+
+    fn put(&self, name: Name, content: &[Bytes]) -> Result<()> {
+        if content.iter().map(Bytes::len).sum::<usize>() > FILE_BYTES_MAX {
+            return Err(
+                "a directory of the volume has too many entries for a backup; spread them over several"
+                    .to_owned(),
+            );
+        }
+        let written = self.link.request(self.number, Action::Put(name), content);
+        written.map(drop).cannot(&format!("write {} to the destination", name.path()))
+    }
+
+    fn noted<T>(&self, result: Result<T>) -> RusticResult<T> {
+        result.map_err(|reason| {
+            lock(&self.failure).get_or_insert_with(|| reason.clone());
+            RusticError::new(ErrorKind::Backend, reason)
+        })
+    }
+}
+
+impl ReadBackend for Backend {
+    fn location(&self) -> String {
+        "the destination".to_owned()
+    }
+
+    fn list_with_size(&self, file_type: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        self.noted(match kind(file_type) {
+            Kind::Config => self.exists().map(|exists| Vec::from_iter(exists.then_some((Id::default(), 0)))),
+            kind => self.files(kind),
+        })
+    }
+
+    fn read_full(&self, file_type: FileType, id: &Id) -> RusticResult<Bytes> {
+        self.noted(self.whole(name(file_type, id)))
+    }
+
+    /// rustic calls the packs of directories cacheable. It reads one directory at a time, so these are fetched as a whole.
+    fn read_partial(
+        &self,
+        file_type: FileType,
+        id: &Id,
+        cacheable: bool,
+        offset: u32,
+        length: u32,
+    ) -> RusticResult<Bytes> {
+        if let Some(blob) =
+            lock(&self.prefetched).get(&(*id, offset)).filter(|blob| blob.len() == length as usize)
+        {
+            return Ok(blob.clone());
+        }
+        let (name, range) = (name(file_type, id), offset..offset.saturating_add(length));
+        if !cacheable {
+            return self.noted(self.part(name, range));
+        }
+        let range = range.start as usize..range.end as usize;
+        let slice =
+            |pack: Bytes| if range.end <= pack.len() { Ok(pack.slice(range)) } else { Err(too_short(name)) };
+        // Each blob has its own checksum, so the intact ones of a damaged pack can be used.
+        self.noted(self.fetch(name).and_then(|pack| pack.ok_or_else(|| missing(name))).and_then(slice))
+    }
+
+    fn warmup_path(&self, file_type: FileType, id: &Id) -> String {
+        name(file_type, id).path()
+    }
+}
+
+impl WriteBackend for Backend {
+    fn write_bytes(
+        &self,
+        file_type: FileType,
+        id: &Id,
+        cacheable: bool,
+        content: BytesList,
+    ) -> RusticResult<()> {
+        let name = name(file_type, id);
+        if name.kind == Kind::Snapshot {
+            *lock(&self.draft) = Some((name, content.slice().concat().into()));
+            return Ok(());
+        }
+        self.noted(self.put(name, content.slice()))?;
+        if cacheable || name.kind == Kind::Index {
+            lock(&self.cache).insert(name, content.slice().concat().into());
+        }
+        Ok(())
+    }
+
+    fn remove(&self, file_type: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
+        let name = name(file_type, id);
+        let removed = self.link.request(self.number, Action::Remove(name), &[]);
+        self.noted(removed.map(drop).cannot(&format!("remove {} from the destination", name.path())))
+    }
+}
+
+impl Cache {
+    fn insert(&mut self, name: Name, content: Bytes) {
+        if self.files.contains_key(&name) {
+            return;
+        }
+        self.bytes += content.len();
+        while let Some(oldest) = self.order.pop_front_if(|_| self.bytes > CACHE_BYTES_MAX) {
+            self.bytes -= self.files.remove(&oldest).map_or(0, |content| content.len());
+        }
+        self.order.push_back(name);
+        self.files.insert(name, content);
+    }
+}
+
+pub(super) fn describe(snapshot: &SnapshotFile) -> Snapshot {
+    Snapshot {
+        id: snapshot.id.to_hex().to_string(),
+        time: snapshot.time.timestamp(),
+        bytes: snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed),
+        tags: snapshot.tags.iter().cloned().collect(),
+    }
+}
+
+/// The messages of rustic have several paragraphs.
+pub(super) fn one_line(text: &str) -> String {
+    const WORDS_MAX: usize = 60;
+    Vec::from_iter(text.trim_start_matches("Error: ").split_whitespace().take(WORDS_MAX)).join(" ")
+}
+
+fn kind(file_type: FileType) -> Kind {
+    match file_type {
+        FileType::Config => Kind::Config,
+        FileType::Key => Kind::Key,
+        FileType::Snapshot => Kind::Snapshot,
+        FileType::Index => Kind::Index,
+        FileType::Pack => Kind::Pack,
+    }
+}
+
+fn name(file_type: FileType, id: &Id) -> Name {
+    Name { kind: kind(file_type), id: if file_type == FileType::Config { Id::default() } else { *id } }
+}
+
+fn reading(name: Name) -> String {
+    format!("read {} from the destination", name.path())
+}
+
+fn missing(name: Name) -> String {
+    format!("the file {} of the repository is missing", name.path())
+}
+
+fn too_short(name: Name) -> String {
+    format!("the file {} of the repository is too short", name.path())
+}

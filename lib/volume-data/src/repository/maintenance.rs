@@ -1,0 +1,149 @@
+//! Creates, lists, prunes and verifies a repository.
+//!
+//! No task takes a lock. A prune writes new packs and index files before it removes old ones, and deletes a pack only if an earlier
+//! prune has marked it and no snapshot has come to use it since.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Span};
+use rustic_core::repofile::{Chunker, ConfigFile, SnapshotId};
+use rustic_core::{CheckOptions, Id, KeyOptions, LimitOption, PruneOptions};
+
+use super::BLOB_BYTES;
+use super::backend::{Backend, describe, one_line};
+use crate::failure::{Context as _, Result};
+use crate::jobs::Task;
+use crate::link::Link;
+use crate::orders::{Outcome, RepositoryKey};
+use crate::requests::{Action, Kind, Name, hash};
+
+/// rustic holds up to eight packs in memory, and a server one for each stream.
+const DATA_PACK_BYTES: u32 = 8 << 20;
+/// These are read as a whole.
+const TREE_PACK_BYTES: u32 = 2 << 20;
+/// The format requires an irreducible polynomial of degree 53. It would only choose the borders of blobs in backups made by restic.
+const POLYNOMIAL: u64 = 0x003D_A335_8B4D_C173;
+/// The level of zstd. Higher ones have larger tables, which are cleared for each small file.
+const COMPRESSION: i32 = 1;
+/// A backup that ends during each of this many prunes in a row is left to the next task.
+const PRUNES_MAX: usize = 4;
+
+pub(crate) fn maintain(link: &Arc<Link>, key: &RepositoryKey, task: &Task) -> Result<Outcome> {
+    let backend = Backend::new(link, 0, key)?;
+    match task {
+        Task::Init { password } => init(&backend, key, password).map(|()| Outcome::default()),
+        Task::Snapshots | Task::Prune { .. } if is_unused(&backend)? => Ok(Outcome::default()),
+        Task::Snapshots => list(link, &backend),
+        Task::Prune { forget, grace } => prune(&backend, forget, *grace).map(|()| Outcome::default()),
+        Task::Verify => verify(&backend).and_then(|()| list(link, &backend)),
+    }
+}
+
+/// Snapshots without a configuration are a damaged repository, and not a missing one.
+fn is_unused(backend: &Backend) -> Result<bool> {
+    Ok(!backend.exists()? && backend.files(Kind::Snapshot)?.is_empty())
+}
+
+fn init(backend: &Arc<Backend>, key: &RepositoryKey, password: &str) -> Result<()> {
+    if !backend.exists()? {
+        if !is_unused(backend)? {
+            return Err("the repository has snapshots, but its file config is missing; put it back, or move the repository away".to_owned());
+        }
+        let created = backend.unopened()?.init_with_config(
+            &backend.credentials,
+            &KeyOptions::default(),
+            configuration(key),
+        );
+        backend.explain("create the repository", created)?;
+    }
+    let repository = backend.open()?;
+    if backend.files(Kind::Key)?.is_empty() {
+        backend.explain("write the key file", repository.add_key(password, &KeyOptions::default()))?;
+    }
+    Ok(())
+}
+
+/// It depends only on the key, so two servers that create a repository at once write the same settings.
+fn configuration(key: &RepositoryKey) -> ConfigFile {
+    ConfigFile {
+        chunker: Some(Chunker::FixedSize),
+        chunk_size: Some(BLOB_BYTES),
+        compression: Some(COMPRESSION),
+        datapack_size: Some(DATA_PACK_BYTES),
+        datapack_growfactor: Some(0),
+        treepack_size: Some(TREE_PACK_BYTES),
+        treepack_growfactor: Some(0),
+        ..ConfigFile::new(2, hash(format!("id of {}", key.0).as_bytes()).into(), POLYNOMIAL)
+    }
+}
+
+fn list(link: &Link, backend: &Arc<Backend>) -> Result<Outcome> {
+    let mut warnings = Vec::new();
+    let snapshots = Vec::from_iter(backend.snapshots(&mut warnings)?.iter().map(describe));
+    link.request(
+        0,
+        Action::Report,
+        &[serde_json::to_vec(&snapshots).cannot("encode the snapshots")?.into()],
+    )?;
+    Ok(Outcome { warnings, ..Outcome::default() })
+}
+
+fn prune(backend: &Arc<Backend>, forget: &[String], grace: Duration) -> Result<()> {
+    let repository = backend.open()?;
+    let forget = Vec::from_iter(forget.iter().filter_map(|id| id.parse::<SnapshotId>().ok()));
+    backend.explain("remove the snapshots", repository.delete_snapshots(&forget))?;
+    let keep_delete =
+        SignedDuration::try_from(grace).and_then(Span::try_from).cannot("use the grace period")?;
+    // Each backup of a database leaves partly used packs. Rewriting them early would cost more traffic than it saves space.
+    let options = PruneOptions::default().keep_delete(keep_delete).fast_repack(true);
+    let options = options.max_unused(LimitOption::Percentage(15)).max_repack(LimitOption::Percentage(25));
+    let once = || {
+        let pruned = repository.prune_plan(&options).and_then(|plan| repository.prune(&options, plan));
+        backend.explain("prune the repository", pruned)
+    };
+    let mut result = if grace.is_zero() { once() } else { Ok(()) };
+    for _ in 0..PRUNES_MAX {
+        let before = ids(backend, Kind::Snapshot)?;
+        result = result.and(once());
+        // A backup that has ended meanwhile may use packs that are now marked. Another prune removes these marks.
+        if ids(backend, Kind::Snapshot)?.is_subset(&before) {
+            break;
+        }
+    }
+    result
+}
+
+fn verify(backend: &Arc<Backend>) -> Result<()> {
+    let known = || Ok::<_, String>(&ids(backend, Kind::Index)? | &ids(backend, Kind::Snapshot)?);
+    let before = known()?;
+    match check(backend) {
+        // A prune has removed files under the check.
+        Err(_) if !before.is_subset(&known()?) => check(backend),
+        result => result,
+    }
+}
+
+fn check(backend: &Arc<Backend>) -> Result<()> {
+    let repository = backend.open()?;
+    let keys = ids(backend, Kind::Key)?;
+    keys.iter().try_for_each(|id| backend.whole(Name { kind: Kind::Key, id: *id }).map(drop))?;
+    if keys.is_empty() && !ids(backend, Kind::Snapshot)?.is_empty() {
+        return Err("the repository has no key file, so restic cannot open it".to_owned());
+    }
+    let results = backend
+        .explain("verify the repository", repository.check(CheckOptions::default().read_data(true)))?;
+    if results.is_ok().is_ok() {
+        return Ok(());
+    }
+    // The type of the level is not exported.
+    let mut errors =
+        results.0.iter().filter(|(level, _)| format!("{level:?}") == "Error").map(|(_, error)| error);
+    let first = errors.next().map(|error| one_line(&error.to_string())).unwrap_or_default();
+    Err(format!("the repository is damaged: {first} (errors: {})", errors.count() + 1))
+}
+
+fn ids(backend: &Backend, kind: Kind) -> Result<BTreeSet<Id>> {
+    Ok(backend.files(kind)?.into_iter().map(|(id, _)| id).collect())
+}

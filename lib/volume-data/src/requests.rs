@@ -1,0 +1,100 @@
+//! The requests of a worker for the files of repositories, and the replies of the server.
+//!
+//! Each is one data frame of JSON, followed by the data frames of its content. A worker waits for the reply before its next request.
+//! A request names a file by kind and id, so it cannot name any path outside of a repository.
+
+use std::ops::Range;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use rustic_core::Id;
+use serde::{Deserialize, Serialize};
+
+/// The largest file. Packs have 8 MiB, unless one holds the list of a directory with hundreds of thousands of entries.
+pub(crate) const FILE_BYTES_MAX: usize = 64 << 20;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Request {
+    pub repository: usize,
+    pub action: Action,
+    /// The length of the content.
+    pub bytes: usize,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Action {
+    /// The reply has pairs of id and size in JSON.
+    List(Kind),
+    Read(Name, Option<Range<u64>>),
+    Put(Name),
+    Remove(Name),
+    /// The content has the snapshots of the outcome in JSON. They may be too many for a control frame.
+    Report,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Reply {
+    /// Content of this length follows.
+    Content(usize),
+    Missing,
+    Failed(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Kind {
+    Config,
+    Key,
+    Snapshot,
+    Index,
+    Pack,
+}
+
+/// A file of a repository. Except for the configuration, its id is the hash of its content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Name {
+    pub kind: Kind,
+    pub id: Id,
+}
+
+impl Kind {
+    pub fn directory(self) -> &'static str {
+        match self {
+            Self::Config => "config",
+            Self::Key => "keys",
+            Self::Snapshot => "snapshots",
+            Self::Index => "index",
+            Self::Pack => "data",
+        }
+    }
+}
+
+impl Name {
+    pub fn path(&self) -> String {
+        let (directory, id) = (self.kind.directory(), self.id.to_hex());
+        match self.kind {
+            Kind::Config => directory.to_owned(),
+            Kind::Pack => format!("{directory}/{}/{}", &id[..2], &*id),
+            Kind::Key | Kind::Snapshot | Kind::Index => format!("{directory}/{}", &*id),
+        }
+    }
+
+    pub fn fits(&self, content: &[u8]) -> bool {
+        self.kind == Kind::Config || self.id == hash(content)
+    }
+}
+
+/// The id in the last component of a path.
+pub(crate) fn id_of(path: &str) -> Option<Id> {
+    path.rsplit('/').next()?.parse().ok()
+}
+
+pub(crate) fn hash(content: &[u8]) -> Id {
+    Id::new(sha256(content))
+}
+
+pub(crate) fn sha256(content: &[u8]) -> [u8; 32] {
+    digest(&SHA256, content).as_ref().try_into().expect("SHA-256 has 32 bytes")
+}

@@ -1,0 +1,219 @@
+//! A backup shows its volumes as they were during the pause.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::trees::{Application, Random, assert_same};
+use super::*;
+
+#[test]
+fn random_trees_that_keep_changing_are_restored_as_they_were_during_the_pause() {
+    for seed in seeds() {
+        let site = Site::new();
+        Random(seed).change(&site.files, 150);
+        cool_down();
+        let mut application = Application::start(&site.files, seed);
+        for tuning in [TUNING, REPEATING] {
+            let outcome =
+                order(&site.job(), tuning, &[&site.repository], |message| application.on(message)).unwrap();
+            assert_same(&site.restore(&outcome.snapshots[0].id).unwrap(), &application.held, seed);
+        }
+        assert_eq!(maintain(&site.repository, Task::Verify).unwrap().snapshots.len(), 2);
+    }
+}
+
+#[test]
+fn restic_checks_and_restores_a_backup() {
+    let site = Site::new();
+    Random(7).change(&site.files, 300);
+    site.back_up();
+    let mut application = Application::start(&site.files, 7);
+    order(&site.job(), REPEATING, &[&site.repository], |message| application.on(message)).unwrap();
+    let mut expected = std::mem::take(&mut application.held);
+    drop(application);
+    let target = site.empty_directory();
+    if site.restic(&["check", "--read-data"])
+        && site.restic(&["restore", "latest", "--target", target.to_str().unwrap()])
+    {
+        let mut restored = describe(&target.join("data"));
+        // Before 0.17, restic restores no link whose target is not UTF-8.
+        expected.retain(|path, line| !line.contains(r#"Some("\xFF")"#) || restored.remove(path).is_none());
+        assert_same(&restored, &expected, 7);
+    }
+}
+
+#[test]
+fn two_volumes_have_one_pause_and_one_time() {
+    let (a, b) = (Site::new(), Site::new());
+    let mut messages = Vec::new();
+    let job = backup_job(&[&a, &b], a.scratch());
+    let outcome = order(&job, TUNING, &[&a.repository, &b.repository], |message| {
+        if let Message::Hold | Message::Release = message {
+            messages.push(message.clone());
+        }
+        if *message == Message::Hold {
+            a.write("a", "1");
+            b.write("b", "22");
+        }
+    });
+    let [first, second] = &outcome.unwrap().snapshots[..] else { panic!("not two snapshots") };
+    assert_eq!(messages, [Message::Hold, Message::Release]);
+    assert_eq!((first.time, first.bytes, second.bytes), (second.time, 1, 2));
+    assert_eq!(maintain(&b.repository, Task::Snapshots).unwrap().snapshots, std::slice::from_ref(second));
+    assert_same(&a.restore(&first.id).unwrap(), &describe(&a.files), 0);
+    assert_same(&b.restore(&second.id).unwrap(), &describe(&b.files), 0);
+}
+
+#[test]
+fn an_unchanged_volume_costs_one_snapshot_file_and_no_scratch_space() {
+    let site = Site::new();
+    Random(1).change(&site.files, 100);
+    site.back_up();
+    let before = site.repository.files().len();
+    let job = backup_job(&[&site], Scratch { bytes_max: 0, ..site.scratch() });
+    order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
+    assert_eq!((site.repository.files().len(), site.repository.count("snapshots")), (before + 1, 2));
+}
+
+/// The files differ only in their inodes and their content, because renaming a directory leaves the ctime of its files alone.
+#[test]
+fn exchanged_directories_with_equal_files_are_noticed() {
+    let site = Site::new();
+    let times = |path: &str| {
+        let metadata = site.files.join(path).metadata().unwrap();
+        (metadata.modified().unwrap(), metadata.ctime(), metadata.ctime_nsec())
+    };
+    for _ in 0..1000 {
+        for name in ["a/file", "b/file"] {
+            let _ = fs::remove_file(site.files.join(name));
+        }
+        site.write("a/file", "a");
+        site.write("b/file", "b");
+        if times("a/file") == times("b/file") {
+            break;
+        }
+    }
+    assert_eq!(times("a/file"), times("b/file"));
+    let exchange = || {
+        let (a, b) = (site.files.join("a"), site.files.join("b"));
+        rustix::fs::renameat_with(rustix::fs::CWD, a, rustix::fs::CWD, b, rustix::fs::RenameFlags::EXCHANGE)
+            .unwrap();
+    };
+    site.back_up();
+    exchange();
+    let (snapshot, expected) = site.back_up();
+    assert_same(&site.restore(&snapshot).unwrap(), &expected, 0);
+    let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
+        (*message == Message::Hold).then(exchange).unwrap_or(())
+    });
+    assert_same(&site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), &describe(&site.files), 0);
+}
+
+/// A directory that is away while the live pass wants its file comes back without any trace in that file's inode.
+#[test]
+fn a_file_that_the_live_pass_could_not_read_is_captured() {
+    let site = Site::new();
+    site.write("a/file", "content");
+    cool_down();
+    let (there, away) = (site.files.join("a"), site.files.join("away"));
+    let mut rename = Some((there.clone(), away.clone()));
+    site.repository.on_call(move |_, path| {
+        rename.take_if(|_| path == "index").map_or(Ok(()), |(a, b)| fs::rename(a, b))
+    });
+    let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
+        if *message == Message::Hold {
+            fs::rename(&away, &there).unwrap();
+        }
+    });
+    assert_same(&site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), &describe(&site.files), 0);
+}
+
+/// Only the first write to a mapped page after a sync changes the ctime.
+#[test]
+fn writes_to_a_mapped_file_are_noticed() {
+    const SCRIPT: &str = "import mmap, sys\nfile = open(sys.argv[1], 'r+b')\npages = mmap.mmap(file.fileno(), 0)\n\
+        for line in sys.stdin:\n pages[0] += 1\n print(flush=True)";
+    let site = Site::new();
+    site.write("mapped", [0; 4096]);
+    let mut python = Command::new("python3");
+    python.args(["-c", SCRIPT]).arg(site.files.join("mapped")).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let Ok(mut python) = python.spawn() else { return skipped::report!("python3 is not installed") };
+    let (mut input, mut output) =
+        (python.stdin.take().unwrap(), BufReader::new(python.stdout.take().unwrap()));
+    let mut write = move || {
+        writeln!(input).unwrap();
+        assert_eq!(output.read_line(&mut String::new()).unwrap(), 1);
+    };
+    write();
+    cool_down();
+    let mut held = Description::new();
+    let outcome = order(&site.job(), TUNING, &[&site.repository], |message| match message {
+        Message::Hold => {
+            write();
+            held = describe(&site.files);
+        }
+        Message::Release => write(),
+        _ => {}
+    });
+    assert_same(&site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), &held, 0);
+    let (snapshot, expected) = site.back_up();
+    assert_same(&site.restore(&snapshot).unwrap(), &expected, 0);
+    drop(write);
+    python.wait().unwrap();
+}
+
+#[test]
+fn holes_and_sockets_survive_a_capture_and_a_restore() {
+    let site = Site::new();
+    let file = fs::File::create(site.files.join("sparse")).unwrap();
+    file.set_len(20 << 20).unwrap();
+    std::os::unix::net::UnixListener::bind(site.files.join("socket")).unwrap();
+    let job = backup_job(&[&site], Scratch { bytes_max: 64 << 10, ..site.scratch() });
+    let outcome = order(&job, TUNING, &[&site.repository], |message| {
+        if *message == Message::Hold {
+            file.write_all_at(b"data", 9_000_000).unwrap();
+        }
+    });
+    let files = site.empty_directory();
+    let job =
+        Job::Restore { files: files.clone(), key: key(), snapshot: outcome.unwrap().snapshots[0].id.clone() };
+    order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
+    assert_same(&describe(&files), &describe(&site.files), 0);
+    assert!(files.join("sparse").metadata().unwrap().blocks() <= 128);
+}
+
+#[test]
+fn a_capture_beyond_its_room_or_its_time_fails_and_leaves_no_snapshot() {
+    let site = Site::new();
+    let small = backup_job(&[&site], Scratch { bytes_max: 1000, ..site.scratch() });
+    let hurried = Tuning { pause_max: Duration::ZERO, ..TUNING };
+    for (job, tuning, expected) in
+        [(small, TUNING, "free space on that disk"), (site.job(), hurried, "paused for 0 s")]
+    {
+        let result = order(&job, tuning, &[&site.repository], |message| {
+            if *message == Message::Hold {
+                site.write("file", [1; 2000]);
+            }
+        });
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert_eq!(site.repository.count("snapshots"), 0);
+}
+
+#[test]
+fn small_files_are_restored_with_few_requests() {
+    let site = Site::new();
+    (0..500).for_each(|number| site.write(&format!("{}/{number}", number % 50), number.to_string()));
+    let (snapshot, expected) = site.back_up();
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counted = calls.clone();
+    site.repository.on_call(move |_, _| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    });
+    assert_same(&site.restore(&snapshot).unwrap(), &expected, 0);
+    assert!(calls.load(Ordering::Relaxed) < 10, "{calls:?}");
+}

@@ -1,0 +1,217 @@
+//! No failure of the destination, and no prune, damages a backup.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::trees::Random;
+use super::*;
+use crate::jobs::PRUNE_GRACE;
+
+/// Fails the call with this number, or also all later ones. Returns whether that call has been made.
+fn fail_at(repository: &Memory, number: usize, is_lasting: bool) -> Arc<AtomicBool> {
+    let has_failed = Arc::new(AtomicBool::new(false));
+    let (flag, mut numbers) = (has_failed.clone(), 0..);
+    repository.on_call(move |_, _| match numbers.next().unwrap() {
+        next if next == number || (is_lasting && next > number) => {
+            flag.store(true, Ordering::SeqCst);
+            Err(io::ErrorKind::StorageFull.into())
+        }
+        _ => Ok(()),
+    });
+    has_failed
+}
+
+fn heal(repository: &Memory) {
+    repository.on_call(|_, _| Ok(()));
+}
+
+fn prune(forget: &[&str], grace: Duration) -> Task {
+    Task::Prune { forget: forget.iter().map(|id| (*id).to_owned()).collect(), grace }
+}
+
+/// Returns the first and the second backup. They share a file in a pack of which the second needs only a part.
+fn with_two_backups() -> (Site, String, (String, Description)) {
+    let (site, mut random) = (Site::new(), Random(0));
+    site.write("kept", random.bytes(20_000));
+    site.write("replaced", random.bytes(300_000));
+    let (first, _) = site.back_up();
+    site.write("replaced", random.bytes(30_000));
+    let second = site.back_up();
+    (site, first, second)
+}
+
+#[test]
+fn the_key_of_a_repository_never_changes() {
+    assert_eq!(
+        key().0,
+        "VHW57TuxgWlL4F6YlQwl1q7kFccmflK2uks10+ubYPKj8TdoaxBSUIsfl/s5EOu/2We4GsT+uS3CIFAS2QlscQ=="
+    );
+    assert_ne!(RepositoryKey::derive(PASSWORD, "pvc-b"), key());
+}
+
+#[test]
+fn init_completes_an_interrupted_one_and_replaces_nothing() {
+    let (site, _, (snapshot, expected)) = with_two_backups();
+    let init = || maintain(&site.repository, Task::Init { password: PASSWORD.to_owned() });
+    let before = site.repository.files();
+    init().unwrap();
+    assert_eq!(site.repository.files(), before);
+
+    // Another server has found no repository, and writes its configuration late.
+    let other = Memory::with(Files::new());
+    assert_eq!(maintain(&other, Task::Snapshots).unwrap().snapshots, []);
+    other.on_call(|_, path| if path == "keys" { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) });
+    maintain(&other, Task::Init { password: PASSWORD.to_owned() }).unwrap_err();
+    site.repository.put("config", other.files()["config"].clone()).unwrap();
+    assert_eq!(site.restore(&snapshot).unwrap(), expected);
+
+    site.repository.files.lock().unwrap().retain(|path, _| !path.starts_with("keys"));
+    assert!(!crate::storage::is_initialized(&*site.repository).unwrap());
+    init().unwrap();
+    assert!(crate::storage::is_initialized(&*site.repository).unwrap());
+
+    site.repository.remove("config").unwrap();
+    assert!(init().unwrap_err().to_string().contains("config is missing"));
+    assert!(maintain(&site.repository, Task::Snapshots).is_err());
+}
+
+#[test]
+fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none() {
+    let ((a, _, (earlier, expected)), b) = (with_two_backups(), Site::new());
+    let (files, empty) = (a.repository.files(), b.repository.files());
+    a.write("new", "content");
+    cool_down();
+    for number in 0.. {
+        (*a.repository.files.lock().unwrap(), *b.repository.files.lock().unwrap()) =
+            (files.clone(), empty.clone());
+        let has_failed = fail_at(&a.repository, number, false);
+        let result =
+            order(&backup_job(&[&b, &a], a.scratch()), TUNING, &[&b.repository, &a.repository], |message| {
+                if *message == Message::Hold {
+                    a.write("hot", "content");
+                }
+            });
+        heal(&a.repository);
+        let added = usize::from(result.is_ok());
+        assert_eq!(
+            (a.repository.count("snapshots"), b.repository.count("snapshots")),
+            (2 + added, added),
+            "{number}"
+        );
+        assert_eq!(a.restore(&earlier).unwrap(), expected);
+        maintain(&a.repository, Task::Verify).unwrap();
+        match result {
+            Ok(outcome) => assert_eq!(a.restore(&outcome.snapshots[1].id).unwrap(), describe(&a.files)),
+            Err(error) => assert!(error.to_string().contains("no storage space"), "{error}"),
+        }
+        if !has_failed.load(Ordering::SeqCst) {
+            return assert!(number > 10 && added == 1);
+        }
+    }
+}
+
+#[test]
+fn a_large_backup_to_a_full_destination_ends_with_the_reason() {
+    let site = Site::new();
+    let block = Random(0).bytes(1 << 20);
+    site.write("large", Vec::from_iter((0..30).map(|cut| &block[cut..])).concat());
+    cool_down();
+    site.repository.on_call(
+        |operation, _| if operation == "put" { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) },
+    );
+    let error = order(&site.job(), TUNING, &[&site.repository], |_| {}).unwrap_err().to_string();
+    assert!(error.starts_with("cannot write data/") && error.contains("no storage space"), "{error}");
+}
+
+#[test]
+fn a_prune_frees_space_after_the_grace_period_and_restic_accepts_the_result() {
+    let (site, first, (second, expected)) = with_two_backups();
+    maintain(&site.repository, prune(&[&first, "unknown"], PRUNE_GRACE)).unwrap();
+    assert!(site.repository.bytes() > 350_000);
+    assert_eq!(
+        Vec::from_iter(
+            maintain(&site.repository, Task::Verify).unwrap().snapshots.iter().map(|kept| &kept.id)
+        ),
+        [&second]
+    );
+    site.restic(&["check", "--read-data"]);
+    maintain(&site.repository, prune(&[&first], Duration::ZERO)).unwrap();
+    assert!(site.repository.bytes() < 60_000, "{}", site.repository.bytes());
+    assert_eq!(site.restore(&second).unwrap(), expected);
+}
+
+#[test]
+fn a_prune_that_is_interrupted_at_any_request_damages_nothing() {
+    let (site, first, (second, expected)) = with_two_backups();
+    let files = site.repository.files();
+    for number in 0.. {
+        *site.repository.files.lock().unwrap() = files.clone();
+        let has_failed = fail_at(&site.repository, number, true);
+        let result = maintain(&site.repository, prune(&[&first], Duration::ZERO));
+        heal(&site.repository);
+        assert_eq!(result.is_err(), has_failed.load(Ordering::SeqCst), "{number}");
+        assert_eq!(site.restore(&second).unwrap(), expected, "{number}");
+        maintain(&site.repository, Task::Verify).unwrap();
+        if result.is_ok() {
+            return assert!(number > 10);
+        }
+    }
+}
+
+#[test]
+fn a_backup_fails_if_a_prune_has_marked_what_it_uses() {
+    let (site, first, (second, _)) = with_two_backups();
+    let result = order(&site.job(), TUNING, &[&site.repository], |message| {
+        if let Message::Done(_) = message {
+            let run = || maintain(&site.repository, prune(&[&first, &second], PRUNE_GRACE)).unwrap();
+            std::thread::scope(|scope| scope.spawn(run).join().unwrap());
+        }
+    });
+    assert!(matches!(result, Err(Error::Pruned)), "{result:?}");
+    assert_eq!(site.repository.count("snapshots"), 0);
+    let (snapshot, expected) = site.back_up();
+    assert_eq!(site.restore(&snapshot).unwrap(), expected);
+}
+
+#[test]
+fn a_prune_keeps_what_a_backup_has_come_to_use_meanwhile() {
+    let (site, first, (second, expected)) = with_two_backups();
+    // The snapshot appears when the prune has made its plan.
+    let mut late = site.repository.files.lock().unwrap().remove_entry(&format!("snapshots/{second}"));
+    let repository = Arc::downgrade(&site.repository);
+    site.repository.on_call(move |operation, _| {
+        repository.upgrade().unwrap().files.lock().unwrap().extend(late.take_if(|_| operation == "put"));
+        Ok(())
+    });
+    maintain(&site.repository, prune(&[&first], PRUNE_GRACE)).unwrap();
+    assert_eq!(site.restore(&second).unwrap(), expected);
+}
+
+#[test]
+fn verify_finds_a_flipped_byte_or_a_loss_in_any_file() {
+    let (site, ..) = with_two_backups();
+    let files = site.repository.files();
+    for (path, content) in &files {
+        let mut flipped = content.to_vec();
+        flipped[content.len() / 2] ^= 1;
+        site.repository.put(path, flipped.into()).unwrap();
+        assert!(maintain(&site.repository, Task::Verify).is_err(), "{path}");
+        if path.starts_with("snapshots") {
+            let listed = maintain(&site.repository, Task::Snapshots).unwrap();
+            assert_eq!((listed.snapshots.len(), listed.warnings.len()), (1, 1));
+        } else {
+            site.repository.remove(path).unwrap();
+            assert!(maintain(&site.repository, Task::Verify).is_err(), "{path}");
+        }
+        site.repository.put(path, content.clone()).unwrap();
+    }
+    maintain(&site.repository, Task::Verify).unwrap();
+}
+
+#[test]
+fn a_restore_of_damaged_data_fails() {
+    let (site, first, _) = with_two_backups();
+    let (path, content) =
+        site.repository.files().into_iter().max_by_key(|(_, content)| content.len()).unwrap();
+    site.repository.put(&path, [&content[..100], &[!content[100]], &content[101..]].concat().into()).unwrap();
+    assert!(site.restore(&first).is_err());
+}

@@ -1,0 +1,175 @@
+//! The process that executes one job, so that its memory, its priority and its crashes are apart from those of a server or node.
+//!
+//! The job arrives on standard input, because it has keys. Frames follow in both directions.
+
+mod limits;
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::panic::AssertUnwindSafe;
+use std::process::ExitCode;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::unix::pipe;
+
+use crate::failure::Result;
+use crate::instant::Tuning;
+use crate::jobs::Job;
+use crate::link::Link;
+use crate::orders::{Message, Outcome};
+use crate::{frames, priority, repository, transfer};
+
+/// The argument that makes the program a worker.
+pub const COMMAND: &str = "volume-worker";
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest jobs list the snapshots to forget, with 67 bytes each.
+const JOB_BYTES_MAX: u32 = 16 << 20;
+
+/// A running worker.
+#[derive(Debug)]
+pub struct Worker {
+    /// Takes frames. It must stay open until the worker has sent its last message.
+    pub input: pipe::Sender,
+    /// Gives frames. The worker ends within a second after this is closed, and so also after its parent has died.
+    pub output: pipe::Receiver,
+    /// Kills the worker when it is dropped.
+    pub process: Process,
+}
+
+/// The process of a worker.
+#[derive(Debug)]
+pub struct Process(Option<tokio::process::Child>);
+
+/// Executes the job on standard input. The program must not have started any thread.
+pub fn main() -> ExitCode {
+    let pipes =
+        || Ok((io::stdin().as_fd().try_clone_to_owned()?, io::stdout().as_fd().try_clone_to_owned()?));
+    limits::apply();
+    let Ok((job, link)) = pipes().and_then(|(input, output)| accept(input, output)) else {
+        eprintln!("{COMMAND} is an internal command, and has not received a job");
+        return ExitCode::FAILURE;
+    };
+    limits::watch(&link);
+    if execute(&job, &link, Tuning::default()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+impl Worker {
+    /// Starts the running program as a worker, also if its file has been replaced.
+    ///
+    /// # Errors
+    /// The process cannot be started.
+    pub async fn spawn(job: &Job) -> io::Result<Self> {
+        Self::spawn_program("/proc/self/exe".as_ref(), job).await
+    }
+
+    /// Starts another program as a worker.
+    ///
+    /// # Errors
+    /// The process cannot be started.
+    pub async fn spawn_program(program: &std::path::Path, job: &Job) -> io::Result<Self> {
+        Self::start(job, |input, output| {
+            let mut command = tokio::process::Command::new(program);
+            // Times in a repository have the offset of the local zone, and must not differ between hosts.
+            command.arg0("kontiki").arg(COMMAND).env("TZ", "UTC0");
+            command.stdin(input).stdout(output).kill_on_drop(true).spawn().map(Some)
+        })
+        .await
+    }
+
+    /// Executes the job in threads of this process and without limits, for tests.
+    ///
+    /// # Errors
+    /// The pipes cannot be created.
+    pub async fn in_process(job: &Job) -> io::Result<Self> {
+        Self::tuned(job, Tuning::default()).await
+    }
+
+    pub(crate) async fn tuned(job: &Job, tuning: Tuning) -> io::Result<Self> {
+        Self::start(job, |input, output| {
+            std::thread::spawn(move || accept(input, output).map(|(job, link)| execute(&job, &link, tuning)));
+            Ok(None)
+        })
+        .await
+    }
+
+    async fn start(
+        job: &Job,
+        launch: impl FnOnce(OwnedFd, OwnedFd) -> io::Result<Option<tokio::process::Child>>,
+    ) -> io::Result<Self> {
+        let job = serde_json::to_vec(job)?;
+        let ((mut input, its_input), (its_output, output)) = (pipe::pipe()?, pipe::pipe()?);
+        for pipe in [input.as_fd(), output.as_fd()] {
+            // A small pipe only costs more switches between the processes.
+            let _ = rustix::pipe::fcntl_setpipe_size(pipe, frames::BYTES_MAX);
+        }
+        let process = Process(launch(its_input.into_blocking_fd()?, its_output.into_blocking_fd()?)?);
+        input.write_u32(job.len().try_into().map_err(io::Error::other)?).await?;
+        input.write_all(&job).await?;
+        Ok(Self { input, output, process })
+    }
+}
+
+impl Process {
+    /// The id of the process, while it runs.
+    pub fn id(&self) -> Option<u32> {
+        self.0.as_ref()?.id()
+    }
+
+    /// Says why a worker has ended without a result.
+    pub async fn failure(&mut self) -> String {
+        /// A process closes its pipes just before it ends.
+        const WAIT_MAX: Duration = Duration::from_secs(5);
+        const TEXT: &str = "the volume worker ended without a result";
+        let Some(child) = &mut self.0 else { return TEXT.to_owned() };
+        match tokio::time::timeout(WAIT_MAX, child.wait()).await {
+            Ok(Ok(status)) => format!("{TEXT} ({status})"),
+            _ => TEXT.to_owned(),
+        }
+    }
+}
+
+fn accept(input: OwnedFd, output: OwnedFd) -> io::Result<(Job, Arc<Link>)> {
+    let mut input = File::from(input);
+    let mut length = [0; 4];
+    input.read_exact(&mut length)?;
+    let mut job = Vec::new();
+    (&mut input).take(u32::from_be_bytes(length).min(JOB_BYTES_MAX).into()).read_to_end(&mut job)?;
+    Ok((serde_json::from_slice(&job)?, Link::new(input, output.into())))
+}
+
+/// Returns whether the job has succeeded.
+fn execute(job: &Job, link: &Arc<Link>, tuning: Tuning) -> bool {
+    let report = || link.say(Message::Progress(link.progress()));
+    let result = std::thread::scope(|scope| {
+        let (_running, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout)
+                && report().is_ok()
+            {}
+        });
+        std::panic::catch_unwind(AssertUnwindSafe(|| dispatch(job, link, tuning)))
+    });
+    match result.unwrap_or_else(|_| Err("the volume worker crashed".to_owned())) {
+        Ok(outcome) => report().and_then(|()| link.say(Message::Done(outcome))).is_ok(),
+        Err(reason) => {
+            // If the parent is gone, no other process wants the reason.
+            let _ = link.say(Message::Failed(reason));
+            false
+        }
+    }
+}
+
+/// An application waits for a restore and for the end of a move, so these keep their priority.
+fn dispatch(job: &Job, link: &Arc<Link>, tuning: Tuning) -> Result<Outcome> {
+    match job {
+        Job::Backup { volumes, scratch, host } => repository::back_up(link, tuning, volumes, scratch, host),
+        Job::Restore { files, key, snapshot } => repository::restore(link, files, key, snapshot),
+        Job::Send { source, scratch, stillness } => transfer::send(link, tuning, source, scratch, *stillness),
+        Job::Receive { files } => transfer::receive(link, files),
+        Job::Maintain { key, task } => priority::lowered(|| repository::maintain(link, key, task)),
+    }
+}
