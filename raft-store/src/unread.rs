@@ -4,10 +4,13 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use mvcc::{Change, Revision};
+use mvcc::{Change, ChangeKind, Revision};
 
 /// With more than this, the reader is stuck, and the changes are dropped.
 const BYTES_MAX: usize = 256 << 20;
+
+/// A deletion keeps only memory that the state had before, so the deletion of many large objects does not fill the queue.
+const DELETION_BYTES: usize = 256;
 
 /// The changes with their size.
 type Queue = (VecDeque<Arc<Change>>, usize);
@@ -15,6 +18,10 @@ type Queue = (VecDeque<Arc<Change>>, usize);
 /// Keeps nothing until it has a reader.
 #[derive(Default)]
 pub(crate) struct UnreadChanges(Mutex<Option<Queue>>);
+
+fn cost(change: &Change) -> usize {
+    if change.kind == ChangeKind::Deleted { DELETION_BYTES } else { change.cost() }
+}
 
 impl UnreadChanges {
     /// From now on, changes are kept.
@@ -29,7 +36,7 @@ impl UnreadChanges {
             "unread changes are in order of revision"
         );
         changes.extend(added.iter().cloned());
-        *bytes += added.iter().map(|change| change.cost()).sum::<usize>();
+        *bytes += added.iter().map(|change| cost(change)).sum::<usize>();
         if *bytes > BYTES_MAX {
             (*changes, *bytes) = Default::default();
         }
@@ -40,7 +47,7 @@ impl UnreadChanges {
         let Some((changes, bytes)) = &mut *self.lock() else { return Vec::new() };
         let taken: Vec<_> =
             changes.drain(..changes.partition_point(|change| change.revision <= until)).collect();
-        *bytes -= taken.iter().map(|change| change.cost()).sum::<usize>();
+        *bytes -= taken.iter().map(|change| cost(change)).sum::<usize>();
         changes.shrink_to(2 * taken.len());
         taken
     }

@@ -1,6 +1,7 @@
 //! Which part of the past a user may read: that of the own namespace, and as a node none.
 
 mod claims;
+mod flood;
 
 use super::loopback::{must, send};
 use super::{NONE, assert_says, column, map, object, revision, server};

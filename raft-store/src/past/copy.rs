@@ -70,13 +70,14 @@ impl IncomingGeneration {
     pub(crate) fn begin(past: &Arc<Past>) -> Option<Self> {
         let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let (oldest, retention) = (past.oldest(), past.retention());
+        let is_behind = past.inventory().is_behind;
         let is_wanted = oldest.revision > Revision::ZERO
+            && !is_behind
             && past.now_us() - oldest.time_us < micros(retention.age)
             && past.has_room_for(retention.bytes / u64::from(super::GENERATIONS));
         let dir = past.dir.as_deref().filter(|_| is_wanted)?;
         // One of them may have the name that the copy gets.
-        let dropped = std::mem::take(&mut past.inventory().dropped);
-        dropped.iter().for_each(|generation| generation.remove());
+        past.remove_dropped(dir);
         let generation = Some(Arc::new(Generation::at(Generation::folder(dir, oldest.revision))));
         Some(Self { past: past.clone(), generation, extent: Extent { from: oldest, until: oldest } })
     }
@@ -107,7 +108,7 @@ impl IncomingGeneration {
         generation.close();
         let mut inventory = past.inventory();
         // The history may have begun again meanwhile.
-        if inventory.oldest() != self.extent.until {
+        if inventory.oldest() != self.extent.until || inventory.is_behind {
             return Ok(PageOutcome::NotNeeded);
         }
         inventory.generations.insert(0, (self.extent, generation));

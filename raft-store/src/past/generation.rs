@@ -174,6 +174,16 @@ impl Generation {
         Record::decode_all(decompress(chunk)?.into())
     }
 
+    /// The first revision of each chunk, oldest first.
+    pub(super) fn chunks(&self) -> io::Result<Vec<Revision>> {
+        let tree = self.tree()?;
+        let firsts = tree.scan_prefix(b"t").keys().map(|key| number(&key?, 9).map(Revision));
+        let mut firsts = firsts.collect::<io::Result<Vec<_>>>()?;
+        firsts.sort_unstable();
+        firsts.dedup();
+        Ok(firsts)
+    }
+
     /// The first revision of the last chunk that begins at or before a time.
     pub(super) fn chunk_at(&self, time_us: i64) -> io::Result<Option<Revision>> {
         let range = vec![b't']..=numbered(b't', time_us.cast_unsigned(), &[0xff; 8]);
@@ -233,7 +243,7 @@ impl Generation {
 }
 
 /// Compresses into a buffer that is used for one chunk after the other.
-fn compress<'a>(records: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
+pub(super) fn compress<'a>(records: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
     const HEAD: usize = 5;
     buffer.resize(buffer.len().max(HEAD + lz4_flex::block::get_maximum_output_size(records.len())), 0);
     buffer[0] = COMPRESSED;
@@ -243,7 +253,7 @@ fn compress<'a>(records: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
     &buffer[..HEAD + bytes]
 }
 
-fn decompress(chunk: Vec<u8>) -> io::Result<Vec<u8>> {
+pub(super) fn decompress(chunk: Vec<u8>) -> io::Result<Vec<u8>> {
     let [COMPRESSED, block @ ..] = &chunk[..] else { return Ok(chunk) };
     let (bytes, block) = lz4_flex::block::uncompressed_size(block).map_err(damaged)?;
     if bytes > block.len() * RATIO_MAX {

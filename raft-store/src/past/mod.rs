@@ -6,15 +6,17 @@
 //! because it received a snapshot, begins its history again, and then copies the older part from the other members.
 //!
 //! ```text
-//! generations on disk           recent, in memory
-//! [from ... until][from ... until][ record record record ] seen
+//! deletions   generations on disk           recent, in memory
+//! [ d  d d  ][from ... until][from ... until][ record record record ] seen
 //! ```
 
 mod copy;
+mod deletions;
 mod generation;
 mod index;
 mod reader;
 mod record;
+mod retirement;
 #[cfg(test)]
 mod tests;
 
@@ -32,11 +34,14 @@ use crate::machine::Shared;
 use crate::seams::{Clock, Seams};
 use crate::volume::Volume;
 pub(crate) use copy::{IncomingGeneration, PageOutcome};
+use deletions::Deletions;
 pub use generation::Mark;
 use generation::{Extent, Generation};
+use reader::Older;
 pub use reader::{Meter, Reader, Scope};
 use record::RecentChange;
 pub use record::Record;
+use retirement::Backlog;
 
 /// Resources that change often and whose old versions are of little use. Their history is kept only in memory.
 pub const FLEETING: [&str; 2] = ["leases.coordination.k8s.io", "events"];
@@ -50,7 +55,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(250);
 /// the log still has them after a crash.
 const WRITE_AGE: Duration = Duration::from_secs(120);
 const WRITE_BYTES: usize = 2 << 20;
-/// With more unwritten records than this, the disk is too slow, and the history begins again.
+/// With more unwritten records than this, the disk is too slow, and the history begins again, except for its deletions.
 const RECENT_BYTES_MAX: usize = 128 << 20;
 /// The number of generations into which the retention is divided.
 const GENERATIONS: u32 = 8;
@@ -83,6 +88,13 @@ pub struct Past {
 struct Inventory {
     /// Oldest first, without gaps. The last one ends at `recent_from`.
     generations: Vec<(Extent, Arc<Generation>)>,
+    /// They count only while they reach up to the oldest generation.
+    deletions: Option<Arc<Deletions>>,
+    backlog: Option<Backlog>,
+    /// Whether the deletions still lack those of a backlog.
+    is_behind: bool,
+    /// Grows whenever all files are given up.
+    incarnation: u64,
     /// Generations whose files are still to be removed.
     dropped: Vec<Arc<Generation>>,
     recent: VecDeque<RecentChange>,
@@ -134,7 +146,8 @@ impl Past {
     /// The size of the files.
     pub fn bytes(&self) -> u64 {
         let generations = self.inventory().generations.clone();
-        generations.iter().map(|(_, generation)| generation.bytes()).sum()
+        let deletions = self.inventory().deletions.as_ref().map_or(0, |deletions| deletions.bytes());
+        deletions + generations.iter().map(|(_, generation)| generation.bytes()).sum::<u64>()
     }
 
     /// The history up to the published state. Its methods block on the disk.
@@ -143,7 +156,13 @@ impl Past {
         let recent =
             inventory.recent.iter().map(|recent| Record::of(&recent.change, recent.time_us)).collect();
         let generations = inventory.generations.clone();
-        Reader { oldest: inventory.oldest(), state, generations, recent, chunk: Vec::new(), meter: None }
+        let oldest = inventory.oldest();
+        let older = match inventory.deletions.clone() {
+            _ if inventory.is_behind => Older::Unwritten,
+            Some(deletions) if deletions.until().revision >= oldest.revision => Older::Unused(deletions),
+            _ => Older::Nothing,
+        };
+        Reader { oldest, state, generations, recent, older, chunk: Vec::new(), meter: None }
     }
 
     /// Returns when other members may have history that this one lacks and could keep.
@@ -194,7 +213,8 @@ impl Past {
         let past = self.clone();
         let closing = tokio::task::spawn_blocking(move || {
             let is_compacted = past.look().0.recent_from.revision < past.shared.state().history().oldest();
-            if is_compacted {
+            let is_behind = past.inventory().is_behind;
+            if is_compacted || is_behind {
                 past.write();
             }
             let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -213,13 +233,16 @@ impl Past {
         for change in self.shared.unread.take(state.revision()) {
             inventory.add(change, now_us);
         }
+        let is_written = self.dir.is_some()
+            && !inventory.is_failing
+            && inventory.retention.is_some_and(Retention::keeps_any);
+        if is_written && inventory.recent_bytes > RECENT_BYTES_MAX {
+            inventory.shed(state.view());
+        }
         if inventory.follow(&state, now_us) {
             self.shortened.notify_one();
         }
-        if self.dir.is_none()
-            || inventory.is_failing
-            || !inventory.retention.is_some_and(Retention::keeps_any)
-        {
+        if !is_written {
             inventory.forget_before(state.history().oldest());
         }
         (inventory, state)
@@ -233,6 +256,9 @@ impl Past {
         let (Some(dir), Some(retention)) = (&self.dir, retention) else { return };
         let is_short =
             Volume::free_bytes(dir.parent().unwrap_or(dir)).is_ok_and(|free| free < FREE_BYTES_MIN);
+        if retention.keeps_any() && !is_short {
+            self.retire_backlog(dir, retention);
+        }
         let written = match retention.keeps_any() {
             true if is_short => Err(io::ErrorKind::StorageFull.into()),
             // sled panics on some damaged files.
@@ -242,36 +268,39 @@ impl Past {
         };
         let generations = self.inventory().generations.clone();
         generations.iter().rev().skip(1).for_each(|(_, full)| full.close());
-        let sizes: Vec<u64> = generations.iter().map(|(_, generation)| generation.bytes()).collect();
-        let mut inventory = self.inventory();
-        let was_failing = std::mem::replace(&mut inventory.is_failing, written.is_err());
+        let was_failing = std::mem::replace(&mut self.inventory().is_failing, written.is_err());
         if let Some(error) = written.as_ref().err().filter(|_| !was_failing) {
             tracing::warn!(%error, "failed to write the history, keeping only that in memory");
         }
         if was_failing && written.is_ok() {
             self.shortened.notify_one();
         }
-        let is_kept = written.is_ok() && retention.keeps_any();
-        let count = if is_kept { inventory.expired(retention, &sizes, self.now_us()) } else { usize::MAX };
-        inventory.drop_generations(count);
-        let dropped = std::mem::take(&mut inventory.dropped);
-        drop(inventory);
-        dropped.iter().for_each(|generation| generation.remove());
+        if written.is_ok() && retention.keeps_any() {
+            self.retire(dir, retention);
+        } else {
+            self.inventory().drop_files();
+        }
+        self.remove_dropped(dir);
     }
 
     fn append(&self, dir: &Path, retention: Retention) -> io::Result<()> {
-        let (records, from, until, last) = {
+        let (records, from, until, last, has_deletions) = {
             let (inventory, _) = self.look();
+            // A generation must not get ahead of the deletions before it: a start would take that for a gap.
+            if inventory.is_behind {
+                return Ok(());
+            }
             let records: Vec<RecentChange> = inventory.recent.iter().cloned().collect();
             (
                 records,
                 inventory.recent_from,
                 inventory.seen.unwrap_or_default(),
                 inventory.generations.last().cloned(),
+                inventory.deletions.is_some(),
             )
         };
         // Without records, the extent still has to follow, or the next start would find a gap.
-        if until.revision == from.revision || (records.is_empty() && last.is_none()) {
+        if until.revision == from.revision || (records.is_empty() && last.is_none() && !has_deletions) {
             return Ok(());
         }
         let has_room = |(extent, generation): &(Extent, Arc<Generation>)| {
@@ -329,18 +358,29 @@ impl Inventory {
             std::fs::read_dir(dir).into_iter().flatten().flatten().map(|folder| folder.path()).collect();
         folders.sort();
         let mut inventory = Self::default();
-        for folder in folders {
+        let deletions = dir.join(deletions::FOLDER);
+        for folder in folders.into_iter().filter(|folder| *folder != deletions) {
             let (extent, generation) = (Generation::read_extent(&folder), Arc::new(Generation::at(folder)));
             let Some(extent) = extent else {
                 generation.remove();
                 continue;
             };
             if inventory.seen != Some(extent.from) {
-                inventory.drop_generations(usize::MAX);
+                inventory.drop_files();
             }
             inventory.generations.push((extent, generation));
             (inventory.recent_from, inventory.seen) = (extent.until, Some(extent.until));
         }
+        let oldest = inventory.oldest().revision;
+        let deletions = Deletions::open(&deletions).filter(|deletions| deletions.until().revision >= oldest);
+        // The deletions are ahead if all generations have left for them, or were about to.
+        if let Some(until) = deletions.as_ref().map(Deletions::until)
+            && inventory.seen.is_none_or(|seen| seen.revision < until.revision)
+        {
+            inventory.drop_files();
+            (inventory.recent_from, inventory.seen) = (until, Some(until));
+        }
+        inventory.deletions = deletions.map(Arc::new);
         inventory
     }
 
@@ -358,7 +398,7 @@ impl Inventory {
             let first = history.iter().find_map(|change| change.origin.as_ref());
             let time_us = first.map_or(now_us, |origin| origin.time_us.clamp(0, now_us));
             let start = Mark { revision: history.oldest(), time_us };
-            self.drop_generations(usize::MAX);
+            self.drop_files();
             (self.recent, self.recent_bytes, self.recent_from) = (VecDeque::new(), 0, start);
             start
         });
@@ -405,20 +445,6 @@ impl Inventory {
         assert!(!self.recent.is_empty() || self.recent_bytes == 0, "only the recent changes are counted");
         self.recent.shrink_to(2 * self.recent.len());
         self.recent_from = until;
-    }
-
-    /// The number of old generations to remove, so that the others and the growth of the last one are within the limits.
-    fn expired(&self, retention: Retention, sizes: &[u64], now_us: i64) -> usize {
-        let is_expired = |(at, (extent, _)): &(usize, &(Extent, Arc<Generation>))| {
-            sizes.iter().skip(*at).sum::<u64>() > retention.fitting_bytes()
-                || now_us - extent.until.time_us > micros(retention.age)
-        };
-        self.generations.iter().enumerate().take_while(is_expired).count()
-    }
-
-    fn drop_generations(&mut self, count: usize) {
-        let dropped = self.generations.drain(..count.min(self.generations.len()));
-        self.dropped.extend(dropped.map(|(_, generation)| generation));
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mvcc::{Key, Revision, State, View};
 
 use super::FLEETING;
+use super::deletions::Deletions;
 use super::generation::{Extent, Generation, Mark};
 use super::record::{Record, damaged};
 
@@ -16,9 +17,18 @@ pub struct Reader {
     pub(super) state: Arc<State>,
     pub(super) generations: Vec<(Extent, Arc<Generation>)>,
     pub(super) recent: Vec<Record>,
+    pub(super) older: Older,
     /// The chunk that was read last.
     pub(super) chunk: Vec<Record>,
     pub(super) meter: Option<Meter>,
+}
+
+/// The deletions before the oldest state.
+pub(super) enum Older {
+    Nothing,
+    Unwritten,
+    Unused(Arc<Deletions>),
+    Included(Arc<Deletions>),
 }
 
 /// Is called for each change that a reader reads, with the bytes of memory that its result keeps of it. An error ends the read.
@@ -61,6 +71,23 @@ impl Reader {
     #[must_use]
     pub fn metered(self, meter: Meter) -> Self {
         Self { meter: Some(meter), ..self }
+    }
+
+    /// Includes what is kept for undeleting from before the [oldest](Self::oldest) state in all later reads by revision. The
+    /// changes of that time are incomplete, but a view is exact or refused.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::WouldBlock`] while they are being written after an overload.
+    pub fn include_deletions(&mut self) -> io::Result<&mut Self> {
+        match &self.older {
+            Older::Unwritten => {
+                let text = "the history is catching up with a burst of large changes; try again in a minute";
+                return Err(io::Error::new(io::ErrorKind::WouldBlock, text));
+            }
+            Older::Unused(deletions) => self.older = Older::Included(deletions.clone()),
+            Older::Nothing | Older::Included(_) => {}
+        }
+        Ok(self)
     }
 
     /// The state to which the history leads.
@@ -110,6 +137,9 @@ impl Reader {
     /// # Errors
     /// The disk cannot be read.
     pub fn view_at(&mut self, scopes: &[Scope<'_>], revision: Revision) -> io::Result<Option<View>> {
+        if let Some(deletions) = self.deletions().filter(|_| revision < self.oldest.revision).cloned() {
+            return self.older_view(&deletions, scopes, revision);
+        }
         let revision = self.end_of_transaction(revision.min(self.state.revision()));
         let mut versions = BTreeMap::new();
         for scope in scopes {
@@ -158,13 +188,16 @@ impl Reader {
         for changed in revisions.into_iter().rev() {
             self.spend(0)?;
             if !visit(self.record(changed)?)? {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
+        let blocks = self.deletions().into_iter();
+        let blocks =
+            blocks.flat_map(|kept| kept.of(&key.resource, &key.namespace, Some(&key.name), Revision::ZERO));
+        self.visit_older(blocks.rev(), &|record| record.key == *key, visit)
     }
 
-    /// Visits all changes up to a revision, newest first.
+    /// Visits all changes up to a revision, newest first. Included deletions follow, only roughly in that order.
     ///
     /// # Errors
     /// The disk cannot be read, or the visitor fails.
@@ -194,21 +227,97 @@ impl Reader {
                 next = Revision(first.revision.0 - 1);
             }
         }
-        Ok(())
+        let blocks = self.deletions().into_iter().flat_map(|deletions| deletions.all());
+        self.visit_older(blocks, &|record| record.revision <= until, visit)
     }
 
     /// The revision before the transaction that contains a change.
     ///
     /// # Errors
     /// The disk cannot be read.
-    pub fn before_transaction(&self, change: Revision) -> io::Result<Revision> {
-        let mut first = change;
-        self.changes(change, &mut |record| {
-            let is_part = record.visible >= change;
+    pub fn before_transaction(&self, change: &Record) -> io::Result<Revision> {
+        if let Some(before) = change.before {
+            return Ok(before);
+        }
+        let mut first = change.revision;
+        self.changes(change.revision, &mut |record| {
+            let is_part = record.visible >= change.revision;
             first = if is_part { record.revision } else { first };
             Ok(is_part)
         })?;
         Ok(Revision(first.0.saturating_sub(1)))
+    }
+
+    fn deletions(&self) -> Option<&Arc<Deletions>> {
+        if let Older::Included(deletions) = &self.older { Some(deletions) } else { None }
+    }
+
+    /// Visits the selected changes of each block, newest first. A generation that still exists has its changes itself.
+    fn visit_older(
+        &self,
+        blocks: impl Iterator<Item = io::Result<Vec<Record>>>,
+        selects: &dyn Fn(&Record) -> bool,
+        visit: Visit<'_>,
+    ) -> io::Result<()> {
+        for block in blocks {
+            self.spend(0)?;
+            for record in block?.iter().rev().filter(|record| record.revision <= self.oldest.revision) {
+                if selects(record) && !visit(record)? {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Undoes the kept changes in the oldest state. `None` if an update or a deletion that matters may be missing.
+    fn older_view(
+        &mut self,
+        deletions: &Deletions,
+        scopes: &[Scope<'_>],
+        revision: Revision,
+    ) -> io::Result<Option<View>> {
+        if self.oldest.revision > self.state.revision() {
+            return Ok(None);
+        }
+        let Some(mut view) = self.view_at(scopes, self.oldest.revision)? else { return Ok(None) };
+        let undone = revision.next()..=self.oldest.revision;
+        for scope in scopes {
+            let Scope { resource, namespace: Some(namespace), name } = *scope else { return Ok(None) };
+            // Each namespace is kept with its own contents, so there is no list of them.
+            if FLEETING.contains(&resource) || (namespace.is_empty() && name.is_none()) {
+                return Ok(None);
+            }
+            let (parts, mut versions) = (scope.parts(), BTreeMap::new());
+            for block in deletions.of(resource, namespace, name, revision) {
+                self.spend(0)?;
+                for record in block?.iter().filter(|record| undone.contains(&record.revision)) {
+                    if begins_with(&record.key, &parts) && !versions.contains_key(&record.key) {
+                        let previous = record.previous()?;
+                        self.spend(KEY_BYTES + previous.as_ref().map_or(0, |entry| entry.object.cost()))?;
+                        versions.insert(record.key.clone(), previous);
+                    }
+                }
+            }
+            let unchanged = match name {
+                Some(name) => Vec::from_iter(view.find(resource, namespace, name)),
+                None => Vec::from_iter(view.list(resource, Some(namespace), None)),
+            };
+            for entry in unchanged {
+                versions.entry(entry.object.key.clone()).or_insert_with(|| Some(entry.clone()));
+            }
+            for version in versions.values_mut() {
+                version.take_if(|entry| entry.created > revision);
+            }
+            let is_complete = revision
+                >= deletions.complete_after(resource, namespace, name.unwrap_or_default())
+                || (name.is_some() && versions.values().any(Option::is_some));
+            if !is_complete || versions.values().flatten().any(|entry| entry.revision > revision) {
+                return Ok(None);
+            }
+            view = view.rewritten(revision, &versions);
+        }
+        Ok(Some(view))
     }
 
     fn spend(&self, kept_bytes: usize) -> io::Result<()> {

@@ -27,6 +27,8 @@ pub struct Record {
     /// Who proposed the change, if that is known.
     pub origin: Option<Arc<Origin>>,
     previous: Previous,
+    /// The revision before its transaction, if the other changes of that may be missing.
+    pub(super) before: Option<Revision>,
 }
 
 /// A change that is not on the disk yet, with its time.
@@ -120,7 +122,8 @@ impl Record {
     pub(super) fn of(change: &Change, time_us: i64) -> Self {
         let (revision, kind, origin) = (change.revision, change.kind, change.origin.clone());
         let previous = Previous::Shared(change.previous.clone());
-        Self { revision, visible: change.visible, kind, key: change.key().clone(), time_us, origin, previous }
+        let (visible, key) = (change.visible, change.key().clone());
+        Self { revision, visible, kind, key, time_us, origin, previous, before: None }
     }
 
     /// The version before the change; `None` for a creation.
@@ -152,6 +155,7 @@ impl Record {
                 time_us: message.time_us,
                 origin: message.origin.map(wire::read_origin),
                 previous: Previous::Encoded(message.previous),
+                before: None,
             });
         }
         Ok(records)

@@ -1,5 +1,7 @@
 //! The history against a model that keeps every state.
 
+mod undeleting;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use mvcc::{Command, CommandBody, Key, Operation, Origin, ProposalId, Term, Transaction, View};

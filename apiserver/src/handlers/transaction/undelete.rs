@@ -19,6 +19,7 @@ use mvcc::{ChangeKind, Entry, Key, Revision, View};
 use raft_store::past::{FLEETING, Reader, Record, Scope};
 use schema::Tree;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Annotation of a Secret with a token: the uid of its service account. The Secret is deleted if the account has another.
 const ACCOUNT: &str = "kubernetes.io/service-account.uid";
@@ -31,6 +32,8 @@ const SETS: &str = "statefulsets.apps";
 const STATEFUL: [&str; 3] = [CLAIMS, "secrets", "configmaps"];
 /// Number of times that the objects are chosen, if their volumes keep changing. The deletion of a volume takes five writes.
 const ATTEMPTS_MAX: usize = 20;
+/// All attempts together wait for ten seconds.
+const CATCHING_UP_PAUSE: Duration = Duration::from_millis(500);
 
 /// The objects to create.
 struct RestoreSet {
@@ -51,8 +54,7 @@ struct RestoreSet {
 pub(crate) async fn undelete(context: &Context) -> ApiResult<Tree> {
     let mut attempts = 0;
     loop {
-        let RestoreSet { revision, objects, volumes, warnings, continues, .. } =
-            history::read(context, find).await?;
+        let RestoreSet { revision, objects, volumes, warnings, continues, .. } = read(context).await?;
         let continuing = continues.then(|| reach::continuing(context, revision));
         let error = match commit(continuing.as_ref().unwrap_or(context), objects).await {
             Ok(mut report) => {
@@ -68,6 +70,24 @@ pub(crate) async fn undelete(context: &Context) -> ApiResult<Tree> {
             || volumes.iter().all(|(key, read)| now.entry(key).map(|entry| entry.revision) == *read)
         {
             return Err(error);
+        }
+    }
+}
+
+/// While another namespace writes much, the history removes files that are being read, or is still saving their deletions.
+async fn read(context: &Context) -> ApiResult<RestoreSet> {
+    let (past, mut attempts) = (context.server.store.past(), 0);
+    loop {
+        let oldest = past.oldest();
+        let found = history::read(context, |context, reader| match reader.include_deletions() {
+            Ok(reader) => find(context, reader).map(Ok),
+            Err(behind) => Ok(Err(ApiError::Unavailable(behind.to_string()))),
+        });
+        attempts += 1;
+        match found.await {
+            Err(ApiError::Internal(_)) if attempts < ATTEMPTS_MAX && past.oldest() != oldest => {}
+            Ok(Err(_)) if attempts < ATTEMPTS_MAX => tokio::time::sleep(CATCHING_UP_PAUSE).await,
+            found => return found?,
         }
     }
 }
@@ -95,6 +115,13 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
     let view =
         reader.view_at(&scopes, revision).map_err(unreadable)?.ok_or_else(|| too_old(reader, resource))?;
     let main = view.entry(&key).filter(|_| reach.covers(view.revision())).ok_or_else(missing)?;
+    // The beginning of its deletion is lost, and with it the contents that had gone by then.
+    if resource == "namespaces"
+        && view.revision() < reader.oldest().revision
+        && context.server.codec.deleted(&main.object)?.is_some()
+    {
+        return Err(too_old(reader, resource));
+    }
     let mut found = RestoreSet {
         revision: view.revision(),
         objects: Vec::new(),
@@ -125,19 +152,23 @@ fn before_deletion(
     reach: &Reach,
     key: &Key,
 ) -> ApiResult<Option<Revision>> {
-    let mut found = None;
+    let (mut found, mut written) = (None::<Record>, None::<Revision>);
     let mut visit = |record: &Record| {
+        // Of the time before its oldest state, the history has only some changes.
+        if written.is_some_and(|written| written != record.revision) {
+            return Ok(false);
+        }
         if !reach.covers(record.revision) {
             return Ok(found.is_none());
         }
         let Some(previous) = record.previous()?.filter(|_| record.kind != ChangeKind::Created) else {
             return Ok(false);
         };
-        found = Some(record.revision);
+        (found, written) = (Some(record.clone()), Some(previous.revision));
         Ok(context.server.codec.deleted(&previous.object).map_err(std::io::Error::other)?.is_some())
     };
     reader.changes_of(key, &mut visit).map_err(unreadable)?;
-    found.map(|revision| reader.before_transaction(revision)).transpose().map_err(unreadable)
+    found.map(|record| reader.before_transaction(&record)).transpose().map_err(unreadable)
 }
 
 /// The kinds in a namespace, in the order of their creation. Quotas come last, because they have no usage yet.

@@ -208,7 +208,7 @@ fn in_objects(view: &View) -> KeyUses {
 
 fn in_history(store: &Store, server: &str) -> io::Result<KeyUses> {
     let mut replaced = BTreeMap::new();
-    store.past().reader().changes(store.revision(), &mut |record| {
+    store.past().reader().include_deletions()?.changes(store.revision(), &mut |record| {
         if let Some(id) = record.previous()?.and_then(|entry| entry.object.sealing.clone()) {
             replaced.entry(id.to_string()).or_insert(Timestamp::from_microsecond(record.time_us).ok());
         }
