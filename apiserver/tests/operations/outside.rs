@@ -140,11 +140,11 @@ async fn every_check_of_a_request_asks_the_webhook() {
     assert!(!sees(&staff).await, "the history shows what the webhook denies");
 }
 
-/// A server whose audit webhook gets the reads of ConfigMaps in batches of two, and has room for three.
+/// A server whose audit webhook gets the reads of ConfigMaps in batches of two, and has room for three of a party.
 async fn audited(hook: &Loopback, backoff: Duration) -> (ApiServer, Local) {
     let folder = tempfile::tempdir().expect("a folder");
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], \
-        rules: [{level: Metadata, users: [admin], resources: [{resources: [configmaps]}]}]}";
+        rules: [{level: Metadata, users: [admin, ann], resources: [{resources: [configmaps]}]}]}";
     let (kubeconfig, wait_max) = (kubeconfig(folder.path(), hook), Duration::from_secs(3600));
     let settings = AuditWebhook { kubeconfig, buffer_max: 3, batch_max: 2, wait_max, backoff };
     let audit =
@@ -183,11 +183,15 @@ async fn audit_events_are_sent_in_batches_and_at_the_end() {
 #[tokio::test]
 async fn a_failing_audit_webhook_costs_events_and_no_requests() {
     let hook = Loopback::start(|_, _| (503, Value::Null)).await;
-    let (_, admin) = audited(&hook, Duration::from_secs(3600)).await;
+    let (api, admin) = audited(&hook, Duration::from_secs(3600)).await;
     for _ in 0..5 {
         must(&admin, 200, "GET", MAPS, NONE).await;
     }
     until(async || dropped(&admin).await == "2").await;
+    must(&api.local(UserInfo::authenticated("ann", &[groups::MASTERS]), "test"), 200, "GET", MAPS, NONE)
+        .await;
+    must(&admin, 200, "GET", MAPS, NONE).await;
+    assert_eq!(dropped(&admin).await, "3", "the event of another party has room");
 
     let hook = Loopback::start(|_, _| (400, Value::Null)).await;
     let (_, admin) = audited(&hook, Duration::ZERO).await;

@@ -118,6 +118,11 @@ impl EventDraft {
         self.arrival.at
     }
 
+    /// The user who has authenticated.
+    pub(super) fn user(&self) -> &UserInfo {
+        &self.arrival.user
+    }
+
     /// Records that the request is made in the name of `user`.
     pub(crate) fn set_impersonated(&mut self, user: Arc<UserInfo>) {
         self.impersonated = Some(user);

@@ -1,12 +1,13 @@
 //! Writes audit events to a file, one per line, and rotates the file. A separate thread writes; requests only
-//! append to a bounded buffer, so that no request waits for a disk. When the buffer is full, an event is
-//! dropped and counted.
+//! append to a bounded buffer, so that no request waits for a disk. When its party has no room there, an
+//! event is dropped and counted.
 //!
 //! An event costs a request one copy of its line under a short lock. The writer is woken only by the first
 //! event after a write and when the buffer reaches [`GATHER_BYTES`].
 //!
 //! Upstream: `k8s.io/apiserver/plugin/pkg/audit/log`.
 
+use super::holdings::{Holdings, PartyId};
 use jiff::Timestamp;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -16,8 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// Size limit of the buffer: about six thousand events.
-const WAITING_BYTES_MAX: usize = 4 << 20;
+/// Size limit of the buffer: about twelve thousand events, and half of them for one party.
+const WAITING_BYTES_MAX: usize = 8 << 20;
 /// The writer writes as soon as the buffer has this size. With a smaller value, waking the writer would cost
 /// requests more than the events themselves; a larger one would only use more memory.
 const GATHER_BYTES: usize = 256 << 10;
@@ -60,6 +61,7 @@ struct Shared {
 #[derive(Default)]
 struct Buffer {
     lines: Vec<u8>,
+    holdings: Holdings,
     /// Number of bytes added so far, and how many of them are written.
     added: u64,
     written: u64,
@@ -83,15 +85,16 @@ impl Log {
     }
 
     /// Adds an event, which must end with a line feed.
-    pub(super) fn add(&self, event: &[u8]) {
+    pub(super) fn add(&self, party: PartyId, event: &[u8]) {
         let mut waiting = self.shared.waiting();
         let before = waiting.lines.len();
-        if before + event.len() > WAITING_BYTES_MAX {
+        if !waiting.holdings.has_room(party, event.len(), WAITING_BYTES_MAX) {
             drop(waiting);
             self.lost.fetch_add(1, Ordering::Relaxed);
             return;
         }
         waiting.lines.extend_from_slice(event);
+        waiting.holdings.add(party, event.len());
         waiting.added += event.len() as u64;
         let after = waiting.lines.len();
         drop(waiting);
@@ -169,6 +172,7 @@ impl Shared {
         let (mut waiting, _) = self.added.wait_timeout_while(waiting, GATHER, few).expect(UNPOISONED);
         waiting.urgent = false;
         std::mem::swap(&mut waiting.lines, batch);
+        waiting.holdings.clear();
         let is_done = batch.is_empty() && waiting.closed;
         (!is_done).then_some(waiting.added)
     }
@@ -251,7 +255,7 @@ mod tests {
         let path = folder.join("audit.log");
         let log = Log::open(&path, AuditLimits::default()).expect("opened");
         for event in ["{\"a\":1}\n", "{\"b\":2}\n"] {
-            log.add(event.as_bytes());
+            log.add(PartyId::of("ann"), event.as_bytes());
         }
         log.flush();
         assert_eq!(fs::read_to_string(&path).expect("readable"), "{\"a\":1}\n{\"b\":2}\n");
@@ -266,7 +270,7 @@ mod tests {
         let path = folder.join("audit.log");
         let log = Log::open(&path, AuditLimits { file_bytes_max: 10, backups_max: 2 }).expect("opened");
         for event in ["one-one\n", "two-two\n", "three-3\n", "four-44\n"] {
-            log.add(event.as_bytes());
+            log.add(PartyId::of("ann"), event.as_bytes());
             log.flush();
         }
         assert_eq!(fs::read_to_string(&path).expect("readable"), "four-44\n");
@@ -280,15 +284,17 @@ mod tests {
     }
 
     #[test]
-    fn events_beyond_the_buffer_are_dropped_and_counted() {
+    fn events_beyond_the_share_of_their_party_are_dropped_and_counted() {
         let log = Log { shared: Arc::default(), lost: AtomicU64::new(0) };
         let event = vec![b'x'; GATHER_BYTES];
-        for _ in 0..WAITING_BYTES_MAX / GATHER_BYTES {
-            log.add(&event);
+        for _ in 0..WAITING_BYTES_MAX / 2 / GATHER_BYTES {
+            log.add(PartyId::of("eve"), &event);
         }
         assert_eq!(log.lost(), 0);
-        log.add(b"{}\n");
-        assert_eq!(log.lost(), 1);
+        for party in ["eve", "ann"] {
+            log.add(PartyId::of(party), b"{}\n");
+            assert_eq!(log.lost(), 1, "{party}");
+        }
         // After the log is dropped, the writer writes the rest and returns.
         let folder = folder("rest");
         let path = folder.join("audit.log");
@@ -296,7 +302,7 @@ mod tests {
         let shared = log.shared.clone();
         drop(log);
         shared.write_into(RotatingFile::open(&path, AuditLimits::default()).expect("opened"));
-        assert_eq!(fs::metadata(&path).expect("there").len(), WAITING_BYTES_MAX as u64);
+        assert_eq!(fs::metadata(&path).expect("there").len(), WAITING_BYTES_MAX as u64 / 2 + 3);
         fs::remove_dir_all(folder).expect("removed");
     }
 }

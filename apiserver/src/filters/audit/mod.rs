@@ -4,6 +4,7 @@
 //! Upstream: `k8s.io/apiserver/pkg/audit`.
 
 mod event;
+mod holdings;
 mod log;
 mod object_identity;
 mod policy;
@@ -17,6 +18,7 @@ pub(crate) use policy::{Level, Stage};
 pub use webhook::AuditWebhook;
 
 use crate::config_files::FileError;
+use holdings::PartyId;
 use jiff::Timestamp;
 use log::Log;
 use policy::Policy;
@@ -116,10 +118,11 @@ impl Audit {
             return;
         }
         self.made.fetch_add(1, Ordering::Relaxed);
+        let party = PartyId::of(super::parties::party(draft.user()));
         LINE.with_borrow_mut(|line| {
             draft.write(stage, outcome, now, line);
-            self.log.iter().for_each(|log| log.add(line));
-            self.webhook.iter().for_each(|webhook| webhook.add(line));
+            self.log.iter().for_each(|log| log.add(party, line));
+            self.webhook.iter().for_each(|webhook| webhook.add(party, line));
             line.clear();
             // Do not keep the memory that an event with a large body needed.
             line.shrink_to(LINE_BYTES_KEPT);

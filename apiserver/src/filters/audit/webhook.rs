@@ -1,8 +1,9 @@
-//! Sends audit events to a webhook in batches. Requests only append to a bounded buffer; when it is full, an event is dropped
-//! and counted. An event leaves the buffer when the webhook has answered, so the webhook may get it twice.
+//! Sends audit events to a webhook in batches. Requests only append to a bounded buffer; an event whose party has no room there
+//! is dropped and counted. An event leaves the buffer when the webhook has answered, so the webhook may get it twice.
 //!
 //! Upstream: `k8s.io/apiserver/plugin/pkg/audit/webhook`, `k8s.io/apiserver/plugin/pkg/audit/buffered`.
 
+use super::holdings::{Holdings, PartyId};
 use crate::config_files::FileError;
 use crate::remote::{self, Remote};
 use bytes::Bytes;
@@ -29,7 +30,7 @@ const FLUSH_MAX: Duration = Duration::from_secs(5);
 pub struct AuditWebhook {
     /// Kubeconfig with the address and credentials of the webhook.
     pub kubeconfig: PathBuf,
-    /// Number of events that wait.
+    /// Number of events of one party that wait. The buffer has room for twice as many.
     pub buffer_max: usize,
     /// Number of events in a batch.
     pub batch_max: usize,
@@ -49,8 +50,9 @@ pub(crate) struct Webhook {
 
 #[derive(Default)]
 struct Buffer {
-    events: VecDeque<Bytes>,
-    bytes: usize,
+    events: VecDeque<(PartyId, Bytes)>,
+    counts: Holdings,
+    bytes: Holdings,
     /// Number of events that have left the buffer.
     gone: u64,
 }
@@ -74,9 +76,10 @@ impl Webhook {
         })
     }
 
-    pub(super) fn add(&self, event: &[u8]) {
+    pub(super) fn add(&self, party: PartyId, event: &[u8]) {
         let mut waiting = self.waiting();
-        if waiting.events.len() >= self.settings.buffer_max || waiting.bytes + event.len() > WAITING_BYTES_MAX
+        if !waiting.counts.has_room(party, 1, self.settings.buffer_max.saturating_mul(2))
+            || !waiting.bytes.has_room(party, event.len(), WAITING_BYTES_MAX)
         {
             drop(waiting);
             if self.lost.fetch_add(1, Ordering::Relaxed).wrapping_add(1).is_power_of_two() {
@@ -87,8 +90,9 @@ impl Webhook {
             }
             return;
         }
-        waiting.bytes += event.len();
-        waiting.events.push_back(Bytes::copy_from_slice(event));
+        waiting.counts.add(party, 1);
+        waiting.bytes.add(party, event.len());
+        waiting.events.push_back((party, Bytes::copy_from_slice(event)));
         if waiting.events.len() == 1 || self.has_batch(&waiting) {
             self.added.notify_one();
         }
@@ -166,7 +170,7 @@ impl Webhook {
         let mut body =
             br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#.to_vec();
         let mut until = gone;
-        for event in &events {
+        for (_, event) in &events {
             if until > gone {
                 if body.len() + event.len() > BATCH_BYTES_MAX {
                     break;
@@ -185,8 +189,9 @@ impl Webhook {
         let mut waiting = self.waiting();
         let count = batch.until.saturating_sub(waiting.gone);
         for _ in 0..count {
-            let bytes = waiting.events.pop_front().map_or(0, |event| event.len());
-            waiting.bytes -= bytes;
+            let Some((party, event)) = waiting.events.pop_front() else { break };
+            waiting.counts.remove(party, 1);
+            waiting.bytes.remove(party, event.len());
         }
         waiting.gone += count;
         count
@@ -194,7 +199,7 @@ impl Webhook {
 
     fn has_batch(&self, waiting: &Buffer) -> bool {
         waiting.events.len() >= self.settings.batch_max.min(self.settings.buffer_max)
-            || waiting.bytes >= BATCH_BYTES_MAX
+            || waiting.bytes.total() >= BATCH_BYTES_MAX
     }
 
     async fn until(&self, holds: impl Fn(&Buffer) -> bool) {
