@@ -6,7 +6,7 @@
 //! `k8s.io/apiserver/pkg/endpoints/filters`.
 
 use super::costs;
-use crate::filters::authentication::{self, Authenticated, Caller, ConnectionInfo, Origin, Proof};
+use crate::filters::authentication::{self, Authenticated, ConnectionInfo, Origin, Proof};
 use crate::filters::bodies;
 use crate::filters::flow_control::{self, InitialSeats, RejectedRequest};
 use crate::filters::parties::party;
@@ -205,8 +205,7 @@ async fn checked(
     let (span, now) = (trace.as_ref().map(|trace| trace.span("authenticate")), clock::now(&server.seams));
     // The token of a session that has ended stays in the request, and no authenticator accepts it.
     let visit = server.sessions.resume(&mut origin.caller, &mut parts.headers, now);
-    let (user, proof) =
-        authenticate(&server, &catalog, &origin.caller, &parts.headers, &path, &warnings).await;
+    let (user, proof) = authenticate(&server, &catalog, &origin, &parts.headers, &path, &warnings).await;
     drop(span);
     let claimed = user.as_ref().map_or_else(|_| Arc::default(), Arc::clone);
     record.set_user(&claimed, &info, &parts.uri, &parts.headers, origin.peer);
@@ -334,7 +333,7 @@ async fn in_time(
 async fn authenticate(
     server: &Arc<State>,
     catalog: &Catalog,
-    caller: &Caller,
+    origin: &Origin,
     headers: &HeaderMap,
     path: &str,
     warnings: &Warnings,
@@ -343,7 +342,7 @@ async fn authenticate(
     let stored = authentication::TokenObjects { store: &server.store, codec: &server.codec, catalog };
     let now = clock::now(&server.seams);
     let Authenticated { user, secret, proof } =
-        server.identities.authenticate(caller, credentials, now, stored).await;
+        server.identities.authenticate(origin, credentials, now, stored).await;
     // Boxed, so that this rare case does not enlarge the future of every request.
     match &secret {
         Some(used) if user.is_ok() => Box::pin(token_use::note(server, used, warnings)).await,

@@ -1,6 +1,9 @@
 //! What holds for clients that come over the network: the lifetime of their credentials, their share of the memory, and what
 //! the audit log says about them.
 
+mod accepting;
+mod tokens;
+
 use super::{MAPS, TRANSACTIONS, assert_says, limited, map};
 use access::pki::{Authority, IssuedCertificate, RenewableCertificate, trusting};
 use access::tokens::Signer;
@@ -36,11 +39,15 @@ impl Server {
     }
 
     async fn start_with(policy: &str) -> Self {
+        Self::start_as(Config::new(Signer::generate()), policy).await
+    }
+
+    async fn start_as(mut config: Config, policy: &str) -> Self {
         let authority = Authority::create("kubernetes", Timestamp::now()).expect("an authority");
         let own = authority
             .server("localhost", &["127.0.0.1".to_owned()], Timestamp::now())
             .expect("a certificate");
-        let (mut config, folder) = (Config::new(Signer::generate()), tempfile::tempdir().expect("a folder"));
+        let folder = tempfile::tempdir().expect("a folder");
         let client_roots = vec![authority.certificate().clone()];
         config.tls = Some(Tls {
             certificate: RenewableCertificate::of(&own).expect("a certificate with its key"),
@@ -82,6 +89,10 @@ impl Server {
 
     async fn connect(&self, connector: &TlsConnector) -> Option<Client> {
         let stream = TcpStream::connect(("127.0.0.1", self.port)).await.expect("the server listens");
+        Self::begin(connector, stream).await
+    }
+
+    async fn begin(connector: &TlsConnector, stream: TcpStream) -> Option<Client> {
         let stream = connector.connect("127.0.0.1".try_into().expect("a name"), stream).await.ok()?;
         let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await.ok()?;
         tokio::spawn(connection);

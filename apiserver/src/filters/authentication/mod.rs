@@ -191,7 +191,7 @@ impl Identities {
     /// The user of a request before impersonation.
     pub(crate) async fn authenticate(
         &self,
-        caller: &Caller,
+        Origin { caller, peer }: &Origin,
         credentials: Credentials<'_>,
         now: Timestamp,
         stored: TokenObjects<'_>,
@@ -232,8 +232,7 @@ impl Identities {
             }
             (Unauthorized::Token(_), Ok(Bearer::Token(token))) if !self.remotes.is_empty() => {
                 // Boxed, so that this rare case does not enlarge the future of every request.
-                let identified = Box::pin(self.ask_remotes(&token, &[], now)).await;
-                identified.map(|identified| identified.user).map_err(|_| ApiError::Unauthorized)
+                Box::pin(self.remote_user(&token, *peer, headers, now)).await
             }
             _ => Err(ApiError::Unauthorized),
         };
@@ -269,6 +268,24 @@ impl Identities {
                 others.map_err(|errors| [error.to_string()].into_iter().chain(errors).collect())
             }
         }
+    }
+
+    /// The user of a request whose token this cluster did not issue.
+    async fn remote_user(
+        &self,
+        token: &str,
+        peer: Option<IpAddr>,
+        headers: &HeaderMap,
+        now: Timestamp,
+    ) -> ApiResult<Arc<UserInfo>> {
+        let _waiting = match self.remotes.webhook_for(token).zip(peer) {
+            Some((webhook, peer)) => {
+                webhook.admit(token, &self.own.load().authenticator.agnostic(&[]), peer, headers)?
+            }
+            None => None,
+        };
+        let identified = self.ask_remotes(token, &[], now).await;
+        identified.map(|identified| identified.user).map_err(|_| ApiError::Unauthorized)
     }
 
     /// Asks the external authenticators about a token that this cluster did not issue.

@@ -111,6 +111,11 @@ impl Remotes {
         self.file.is_empty() && self.issuers.is_empty() && self.webhook.is_none()
     }
 
+    /// The webhook, if it may be asked about a token.
+    pub(super) fn webhook_for(&self, token: &str) -> Option<&Webhook> {
+        self.webhook.as_ref().filter(|_| self.file.user(token).is_none())
+    }
+
     /// The user of a token, or the errors of all authenticators that were asked.
     pub(super) async fn identify(
         &self,

@@ -3,15 +3,18 @@
 //!
 //! Upstream: `k8s.io/apiserver/plugin/pkg/authenticator/token/webhook`.
 
+use crate::filters::parties::{Share, Shares};
 use crate::remote::Remote;
+use crate::resources::status::{ApiError, ApiResult};
 use access::UserInfo;
 use access::authn::TokenIdentity;
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use json_tree::json;
 use serde::Deserialize;
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -24,6 +27,12 @@ const TRIES_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
 /// Number of cached answers; at about 500 bytes each this is 2 MiB.
 const ANSWERS_MAX: usize = 4096;
+/// The memory of the requests that wait for an answer. One address gets half: 330 requests with ordinary headers.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+/// A waiting request with its URL and its connection to the webhook, and the number of forms in which it holds its headers.
+const REQUEST_BYTES: usize = 96 << 10;
+const HEADER_COPIES: usize = 4;
+const HEADER_OVERHEAD_BYTES: usize = 32;
 
 /// A token webhook.
 pub(crate) struct Webhook {
@@ -31,6 +40,7 @@ pub(crate) struct Webhook {
     version: String,
     kept: Duration,
     answers: Mutex<HashMap<[u8; 32], (Instant, ReviewResult)>>,
+    waiting: Arc<Shares>,
 }
 
 /// The answer of the webhook: a user, or the reason for the refusal if it gave one.
@@ -54,7 +64,35 @@ enum ReviewError {
 impl Webhook {
     /// A webhook at `remote` that gets reviews in `version` of `authentication.k8s.io`. Answers are cached for `kept`.
     pub(crate) fn new(remote: Remote, version: &str, kept: Duration) -> Self {
-        Self { remote, version: version.to_owned(), kept, answers: Mutex::default() }
+        Self {
+            remote,
+            version: version.to_owned(),
+            kept,
+            answers: Mutex::default(),
+            waiting: Shares::new(WAITING_BYTES_MAX),
+        }
+    }
+
+    /// Counts a request against its address if it has to wait for an answer. Any client can send tokens that no cache has.
+    pub(super) fn admit(
+        &self,
+        token: &str,
+        own: &[String],
+        peer: IpAddr,
+        headers: &HeaderMap,
+    ) -> ApiResult<Option<Share>> {
+        if self.kept_answer(&key(token, own)).is_some() {
+            return Ok(None);
+        }
+        let sizes =
+            headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
+        let bytes = REQUEST_BYTES + HEADER_COPIES * sizes.sum::<usize>();
+        let share = self.waiting.take(listener::client_network(peer).to_string(), bytes);
+        share.map(Some).ok_or_else(|| ApiError::TooManyRequests {
+            text: "too many requests from this address wait for the token webhook; retry later".into(),
+            causes: Vec::new(),
+            retry_after: 1,
+        })
     }
 
     /// The user of the token. `wanted` are the audiences asked for, `own` those of the API server.
