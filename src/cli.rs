@@ -51,6 +51,7 @@ mod token;
 mod top;
 mod ui;
 mod upgrade;
+mod volume;
 
 /// A complete Kubernetes cluster in a single binary.
 #[derive(Debug, Parser)]
@@ -108,6 +109,11 @@ enum Verb {
     Backup(backup::Backup),
     /// Restore an object, a namespace or a lost cluster to a time or a revision.
     Restore(restore::Restore),
+    /// List the built-in volumes, move them to other nodes, and recover those of a lost node.
+    Volume {
+        #[command(subcommand)]
+        verb: volume::Volume,
+    },
     /// Create the data of a first server from a cluster of kubeadm, k3s, RKE2 or k0s.
     Import(Box<import::Import>),
     /// Write the cluster for upstream's control plane, or namespaces as manifests.
@@ -179,7 +185,7 @@ impl Cli {
             Some((name @ ("server" | "agent"), command)) => configured(name, command)?,
             Some((
                 "backup" | "cert" | "check" | "export" | "import" | "member" | "recover" | "restore"
-                | "secrets" | "status" | "token" | "upgrade",
+                | "secrets" | "status" | "token" | "upgrade" | "volume",
                 command,
             )) => data_dir(command)?,
             _ => Vec::new(),
@@ -213,8 +219,9 @@ impl Cli {
             Verb::Member { verb } => verb.run(),
             Verb::Recover(recover) => recover.run(),
             Verb::Status(status) => status.run(),
-            Verb::Backup(backup) => backup.run(),
-            Verb::Restore(restore) => restore.run(),
+            Verb::Backup(backup) => backup.run(&progress),
+            Verb::Restore(restore) => restore.run(&progress),
+            Verb::Volume { verb } => verb.run(&progress),
             Verb::Import(import) => import.run(&progress),
             Verb::Export { verb } => verb.run(),
             Verb::Kubeconfig { verb } => verb.run(),

@@ -16,6 +16,10 @@ use command::failure::Failure;
 static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;
 
 fn main() -> ExitCode {
+    // A worker limits its own memory and threads, so nothing else may have started.
+    if std::env::args_os().nth(1).is_some_and(|word| word == volume_data::worker::COMMAND) {
+        return volume_data::worker::main();
+    }
     // The programs of envtest are links to this one.
     if let Some(ended) = cli::test_program() {
         return ended.map_or_else(|failure| self::ended(&failure, false), |()| ExitCode::SUCCESS);

@@ -11,6 +11,9 @@ use crate::terminal;
 /// Interval between two frames of the spinner.
 const TICK: Duration = Duration::from_millis(80);
 
+/// The shortest time between two lines about one running step.
+const LINE_EVERY: Duration = Duration::from_secs(5);
+
 /// Reports the steps of one command.
 pub struct Progress {
     started: Instant,
@@ -23,6 +26,8 @@ pub struct Running<'a> {
     progress: &'a Progress,
     name: String,
     began: Instant,
+    /// When [`Running::update`] last printed a line, and its text.
+    printed: (Instant, String),
     bar: Option<ProgressBar>,
 }
 
@@ -42,7 +47,8 @@ impl Progress {
             bar.enable_steady_tick(TICK);
             bar
         });
-        Running { progress: self, name: name.to_owned(), began: Instant::now(), bar }
+        let began = Instant::now();
+        Running { progress: self, name: name.to_owned(), began, printed: (began, String::new()), bar }
     }
 
     fn print(&self, mark: char, text: &str, took: Duration) {
@@ -61,6 +67,16 @@ impl Progress {
 }
 
 impl Running<'_> {
+    /// Shows how far a long step is: beside the spinner, or else in a line every few seconds while the text changes.
+    pub fn update(&mut self, text: &str) {
+        if let Some(bar) = &self.bar {
+            bar.set_message(terminal::line(text));
+        } else if self.printed.0.elapsed() >= LINE_EVERY && self.printed.1 != text {
+            self.printed = (Instant::now(), text.to_owned());
+            self.progress.print('…', text, self.began.elapsed());
+        }
+    }
+
     /// Ends a step that succeeded; `text` describes the result.
     pub fn done(self, text: &str) {
         self.finish('✓', text);

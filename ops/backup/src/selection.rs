@@ -34,6 +34,21 @@ pub struct Selection {
     pub namespace: String,
     /// Resource and name.
     pub object: Option<(String, String)>,
+    /// Whether the caller restores the data of the claims afterwards.
+    #[serde(default)]
+    pub with_data: bool,
+}
+
+/// A claim of the selection that had a volume in the restored state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoredClaim {
+    /// Its name.
+    pub name: String,
+    /// The volume that it had, if that was a built-in one. The backups of the data have this name.
+    pub volume: Option<String>,
+    /// The `spec` that it had.
+    pub spec: Value,
 }
 
 /// What happens to an object that differs.
@@ -56,6 +71,8 @@ pub(crate) struct Plan {
     pub(crate) transaction: Transaction,
     pub(crate) effects: BTreeMap<String, Effect>,
     pub(crate) warnings: Vec<String>,
+    /// Only if the selection includes the data.
+    pub(crate) claims: Vec<RestoredClaim>,
 }
 
 /// The states before and after a restore.
@@ -112,14 +129,14 @@ impl Selection {
     pub(crate) fn plan(&self, states: States<'_>) -> Result<Plan, Failure> {
         let (mut plan, keys) = (Plan::default(), volumes::with_claims(self.keys(states)?, states));
         let mut written = BTreeSet::new();
-        for key in &keys {
+        for key in keys.iter().filter(|key| !volumes::is_operation(key)) {
             if let Some(effect) = effect(key, states)? {
                 let effect = plan.spare_claims(key, effect, states);
                 plan.effects.insert(shown(key), effect);
                 written.extend((effect != Effect::Stays).then(|| key.clone()));
             }
         }
-        plan.add_volumes(&keys, states)?;
+        plan.add_volumes(&keys, self.with_data, states)?;
         let mut addresses = BTreeMap::new();
         // Namespaces have no namespace, and so come before their objects.
         let mut ordered: Vec<&Key> = written.iter().collect();
@@ -165,6 +182,7 @@ fn effect(key: &Key, States { now, then, open }: States<'_>) -> Result<Option<Ef
     let is_held = is_namespace || metadata["finalizers"].as_array().is_some_and(|list| !list.is_empty());
     Ok(match earlier {
         Some(earlier) if earlier == present => None,
+        _ if volumes::is_password(key) => Some(Effect::Stays),
         _ if BOUND.contains(&&*key.resource) || is_ending || (is_held && !is_same) => Some(Effect::Stays),
         Some(_) => Some(Effect::Changes),
         None => Some(Effect::Goes),

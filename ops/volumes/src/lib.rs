@@ -12,6 +12,7 @@ pub mod backups;
 mod context;
 pub mod inventory;
 pub mod nodes;
+pub mod operations;
 mod turns;
 
 pub use context::{Context, Liveness, Server};

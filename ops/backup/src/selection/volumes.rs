@@ -1,21 +1,25 @@
 //! Brings the volumes of restored claims back with them, or says why their data cannot come back.
 //!
-//! A backup contains no files. The node of a built-in volume returns its directory when the volume exists again, and refuses to
-//! start a pod with an empty one.
+//! This restore writes no files. The node of a built-in volume returns the data that it has kept when the volume exists again, and
+//! refuses to start a pod without it. An operation of the servers restores the data from a backup afterwards, if the user wants it.
 
 use std::collections::BTreeSet;
 
+use api_objects::copies::{OPERATION, Place};
 use api_objects::directories::{self, Data, HOSTNAME, PROVISIONED_BY, ROOT, USED};
+use api_objects::volume_backups::{self, Status};
 use command::failure::Failure;
 use json_tree::Value;
 use raft_store::{Entry, Key, Operation, Precondition, View};
 
-use super::{Effect, Plan, States, refused, shown};
+use super::{Effect, Plan, RestoredClaim, States, refused, shown};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
 /// The next step for a claim that has lost its volume.
 const ANEW: &str = "delete the claim and its pods, and create it again; a StatefulSet does that by itself";
+/// The same if the volume has backups.
+const FROM_BACKUP: &str = "repeat the command with --volumes to get the data from its backup";
 
 /// What a restored claim needs.
 enum ClaimRepair {
@@ -43,11 +47,43 @@ pub(super) fn with_claims(mut keys: BTreeSet<Key>, states: States<'_>) -> BTreeS
     keys
 }
 
+/// Whether this is the record of an operation on volumes. An earlier version of it would remove copies that are in use.
+pub(super) fn is_operation(key: &Key) -> bool {
+    (&*key.resource, &*key.namespace) == ("configmaps", "kube-system") && key.name.starts_with(OPERATION)
+}
+
+/// Whether this is the Secret that opens the backups of volumes.
+pub(super) fn is_password(key: &Key) -> bool {
+    (&*key.resource, &*key.namespace, &*key.name) == ("secrets", "kube-system", volume_backups::SECRET)
+}
+
 impl Plan {
-    pub(super) fn add_volumes(&mut self, keys: &BTreeSet<Key>, states: States<'_>) -> Result<(), Failure> {
+    pub(super) fn add_volumes(
+        &mut self,
+        keys: &BTreeSet<Key>,
+        with_data: bool,
+        states: States<'_>,
+    ) -> Result<(), Failure> {
+        let mut untouched = 0;
         for key in keys {
             match (&*key.resource, tree(states, states.then, key)) {
-                (CLAIMS, Some(claim)) => self.add_volume_of(key, &claim, states)?,
+                (CLAIMS, Some(claim)) => {
+                    let Some(was) = volume_of(&claim, states) else { continue };
+                    let (place, before) = (Place::of(&was), self.warnings.len());
+                    self.add_volume_of((key, &claim), &was, states)?;
+                    untouched += usize::from(place.is_some() && states.now.entry(key).is_some());
+                    // The claim of an ephemeral volume lives no longer than its pod.
+                    let mut owners = claim["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+                    if with_data && !owners.any(|owner| owner["kind"] == "Pod") {
+                        if place.is_some() {
+                            check_home(key, &was, states)?;
+                            // They are about missing data, which the backup replaces.
+                            self.warnings.truncate(before);
+                        }
+                        let (name, volume) = (key.name.to_string(), place.map(|place| place.volume));
+                        self.claims.push(RestoredClaim { name, volume, spec: claim["spec"].clone() });
+                    }
+                }
                 (VOLUMES, Some(volume))
                     if states.now.entry(key).is_none() && is_deleted_with_claim(&volume) =>
                 {
@@ -65,15 +101,22 @@ impl Plan {
                 _ => {}
             }
         }
+        if untouched > 0 && !with_data {
+            let claims = if untouched == 1 { "1 claim".to_owned() } else { format!("{untouched} claims") };
+            self.warnings.push(format!("the data in {claims} stays as it is now; --volumes restores it too"));
+        }
         Ok(())
     }
 
-    fn add_volume_of(&mut self, key: &Key, claim: &Value, states: States<'_>) -> Result<(), Failure> {
+    fn add_volume_of(
+        &mut self,
+        (key, claim): (&Key, &Value),
+        was: &Value,
+        states: States<'_>,
+    ) -> Result<(), Failure> {
         let States { now, then, .. } = states;
         let (volume, uid) =
             (Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"])), &claim["metadata"]["uid"]);
-        let was = tree(states, then, &volume).filter(|was| was["spec"]["claimRef"]["uid"] == *uid);
-        let Some(was) = was else { return Ok(()) };
         if let Some(present) = tree(states, now, key) {
             if present["spec"]["volumeName"] != claim["spec"]["volumeName"] {
                 self.warnings.push(format!(
@@ -86,20 +129,15 @@ impl Plan {
                 return Ok(());
             }
         }
-        let namespace =
-            |view: &View| view.find("namespaces", "", &key.namespace).map(|entry| entry.object.uid.clone());
-        let is_at_home = namespace(now).is_none() || namespace(now) == namespace(then);
+        let is_at_home = is_at_home(key, states);
         let (need, warning) = match tree(states, now, &volume) {
-            Some(present) => of_present(&was, &present),
-            None => of_deleted(&was, is_at_home, states),
+            Some(present) => of_present(was, &present),
+            None => of_deleted(was, is_at_home, states),
         };
         self.warnings.extend(warning.map(|text| format!("{}: {} {text}", shown(key), shown(&volume))));
         let Some(need) = need else { return Ok(()) };
         if !is_at_home {
-            return Err(refused(
-                format!("the data of {} belongs to an earlier namespace {}", shown(key), key.namespace),
-                "delete the namespace and restore it whole; if it was undeleted, use `kontiki undelete` for the claim",
-            ));
+            return Err(of_earlier_namespace(key));
         }
         let [present, earlier]: [Option<&Entry>; 2] =
             [now, then].map(|view| view.entry(&volume).map(AsRef::as_ref));
@@ -116,6 +154,33 @@ impl Plan {
         }
         Ok(())
     }
+}
+
+/// The volume that a claim was bound to.
+fn volume_of(claim: &Value, states: States<'_>) -> Option<Value> {
+    let volume = tree(states, states.then, &Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"])))?;
+    (volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]).then_some(volume)
+}
+
+/// Whether the namespace of a claim is the one that it had. A later one with that name may belong to another tenant.
+fn is_at_home(claim: &Key, States { now, then, .. }: States<'_>) -> bool {
+    let uid =
+        |view: &View| view.find("namespaces", "", &claim.namespace).map(|entry| entry.object.uid.clone());
+    uid(now).is_none() || uid(now) == uid(then)
+}
+
+/// A backup may go into another namespace only if its volume has gone there too, as after an undelete.
+fn check_home(claim: &Key, was: &Value, states: States<'_>) -> Result<(), Failure> {
+    let has_it = tree(states, states.now, claim)
+        .is_some_and(|now| now["spec"]["volumeName"] == was["metadata"]["name"]);
+    if has_it || is_at_home(claim, states) { Ok(()) } else { Err(of_earlier_namespace(claim)) }
+}
+
+fn of_earlier_namespace(claim: &Key) -> Failure {
+    refused(
+        format!("the data of {} belongs to an earlier namespace {}", shown(claim), claim.namespace),
+        "delete the namespace and restore it whole; if it was undeleted, use `kontiki undelete` for the claim",
+    )
 }
 
 fn of_present(was: &Value, present: &Value) -> (Option<ClaimRepair>, Option<String>) {
@@ -138,9 +203,12 @@ fn of_present(was: &Value, present: &Value) -> (Option<ClaimRepair>, Option<Stri
 }
 
 fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<ClaimRepair>, Option<String>) {
-    let lost =
-        |why: &str| (None, Some(format!("was deleted, {why}, and backups do not contain its data; {ANEW}")));
-    let Some(name) = directories::directory(was) else {
+    let has_backup = Status::of(was).last.is_some();
+    let lost = |why: &str| match has_backup {
+        true => (None, Some(format!("was deleted, and {why}; {FROM_BACKUP}"))),
+        false => (None, Some(format!("was deleted, {why}, and backups do not contain its data; {ANEW}"))),
+    };
+    let Some(place) = Place::of(was) else {
         if is_deleted_with_claim(was) {
             return lost("its driver has removed it");
         }
@@ -152,8 +220,9 @@ fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<Clai
     let mut nodes = states.now.list("nodes", None, None);
     let node = nodes.find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host));
     let Some(node) = node.and_then(|node| (states.open)(&node.object)) else {
+        let step = if has_backup { FROM_BACKUP } else { ANEW };
         let text =
-            format!("is on the node {host}, which is not in the cluster; let that node join, or {ANEW}");
+            format!("is on the node {host}, which is not in the cluster; let that node join, or {step}");
         return (Some(ClaimRepair::Volume), Some(text));
     };
     let doubt = match directories::data(&node, was) {
@@ -163,7 +232,15 @@ fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<Clai
         Data::Gone if directories::goes_with_claim(was) => "no longer has",
         Data::Gone | Data::Unknown => "may no longer have",
     };
+    if has_backup {
+        return (
+            Some(ClaimRepair::Volume),
+            Some(format!("{doubt} its data on the node {host}; {FROM_BACKUP}")),
+        );
+    }
+    let name = &place.volume;
     let step = match directories::annotation(was, USED) {
+        Some(_) if place.copy.is_some() => format!("To continue with an empty volume, {ANEW}"),
         Some(_) => format!(
             "Copy the files to {ROOT}/{name} on that node, or continue with an empty directory: kubectl annotate pv {name} {USED}-"
         ),

@@ -54,13 +54,26 @@ fn view(objects: &[Stored]) -> View {
     View::default().rewritten(Revision(7), &objects.iter().map(entry).collect())
 }
 
+fn shop(with_data: bool) -> Selection {
+    Selection { namespace: "shop".into(), object: None, with_data }
+}
+
+fn plan(selection: &Selection, then: &[Stored], now: &[Stored]) -> Result<Plan, Failure> {
+    let (now, then) = (view(now), view(then));
+    selection.plan(States {
+        now: &now,
+        then: &then,
+        open: &|object| serde_json::from_slice(&object.bytes).ok(),
+    })
+}
+
 /// Checks whether the volume is written, and a part of the warnings or of the refusal.
 #[track_caller]
 fn check(was: &Stored, now: &[Stored], is_written: bool, part: &str) {
     let (now, then) = (view(now), view(&[namespace("1"), claim("a", "pvc-a"), was.clone()]));
     let states =
         States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes).ok() };
-    let (written, said) = match (Selection { namespace: "shop".into(), object: None }).plan(states) {
+    let (written, said) = match shop(false).plan(states) {
         Ok(plan) => {
             (plan.transaction.operations.iter().any(|one| *one.key() == was.0), plan.warnings.concat())
         }
@@ -76,7 +89,7 @@ fn a_directory_comes_back_with_its_claim() {
     check(&own, &[node("pvc-a")], true, "");
     check(&own, &[node(""), own.clone()], true, "");
     check(&own, &[node(""), volume(PROVISIONER, "Retain", "a")], false, "");
-    check(&own, &[node("pvc-a"), namespace("1"), claim("a", "pvc-a")], true, "");
+    check(&own, &[node("pvc-a"), namespace("1"), claim("a", "pvc-a")], true, "the data in 1 claim stays");
     check(&own, &[node("")], true, "kubectl annotate pv pvc-a kontiki.local/used-");
     check(&own, &[], true, "the node n, which is not in the cluster");
     check(&own, &[node("pvc-a"), namespace("1"), claim("b", "pvc-b")], false, "delete the claim, and repeat");
@@ -132,9 +145,59 @@ fn a_stateful_set_stays_if_it_would_lose_retained_claims() {
         let (now, then) = (set(replicas, "Retain"), set(1, "Delete"));
         let states =
             States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes).ok() };
-        let plan = (Selection { namespace: "shop".into(), object: None }).plan(states).expect("a plan");
+        let plan = shop(false).plan(states).expect("a plan");
         (plan.effects["statefulsets.apps/db"], plan.transaction.operations.len(), plan.warnings.len())
     };
     assert_eq!(restore(3), (Effect::Stays, 0, 1));
     assert_eq!(restore(1), (Effect::Changes, 1, 1));
+}
+
+#[test]
+fn a_copy_comes_back_like_a_directory_and_names_its_backup() {
+    let (key, mut copy) = volume(PROVISIONER, "Delete", "a");
+    Place { volume: "pvc-a".into(), copy: Some("first".into()) }.assign(&mut copy, "n");
+    check(&(key.clone(), copy.clone()), &[node("pvc-a")], true, "");
+    check(&(key.clone(), copy.clone()), &[node("")], true, "To continue with an empty volume");
+    let last = json!({
+        "time": "2026-01-01T00:00:00Z", "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 1, "bytes": 1,
+    });
+    copy["metadata"]["annotations"][volume_backups::STATUS] = json!({ "last": last }).to_string().into();
+    check(&(key, copy), &[node("")], true, "repeat the command with --volumes");
+}
+
+#[test]
+fn the_data_comes_from_the_volume_that_the_claim_had_then() {
+    let then = [namespace("1"), claim("a", "pvc-a"), volume(PROVISIONER, "Delete", "a")];
+    for now in [&then[..], &[node("")], &[namespace("1"), claim("b", "pvc-b")]] {
+        let plan = plan(&shop(true), &then, now).expect("a plan");
+        let claims = Vec::from_iter(plan.claims.iter().map(|claim| (&*claim.name, claim.volume.as_deref())));
+        assert_eq!((claims, plan.warnings), (vec![("data", Some("pvc-a"))], Vec::new()));
+    }
+    let refusal = plan(&shop(true), &then, &[namespace("2"), claim("b", "pvc-b")]).err().expect("a refusal");
+    assert!(refusal.summary().contains("belongs to an earlier namespace"), "{refusal}");
+    assert!(plan(&shop(true), &then, &[namespace("2"), claim("b", "pvc-a")]).is_ok(), "after an undelete");
+}
+
+#[test]
+fn operations_and_the_password_of_backups_are_not_rolled_back() {
+    let system = (Key::new("namespaces", "", "kube-system"), json!({}));
+    let record = |id: &str, phase: &str| {
+        (
+            Key::new("configmaps", "kube-system", format!("{OPERATION}{id}")),
+            json!({"data": {"record": phase}}),
+        )
+    };
+    let password =
+        |text: &str| (Key::new("secrets", "kube-system", volume_backups::SECRET), json!({"data": text}));
+    let selection = Selection { namespace: "kube-system".into(), object: None, with_data: false };
+    let written = |then: &[Stored], now: &[Stored]| {
+        plan(&selection, then, now).expect("a plan").transaction.operations.len()
+    };
+    let now = [system.clone(), record("b", "done"), record("c", "copying"), password("new")];
+    assert_eq!(
+        written(&[system.clone(), record("a", "copying"), record("b", "copying"), password("old")], &now),
+        0
+    );
+    assert_eq!(written(std::slice::from_ref(&system), &now), 0);
+    assert_eq!(written(&[system.clone(), password("old")], &[system]), 1, "a deleted password comes back");
 }

@@ -1,0 +1,62 @@
+//! Moves, restores, recoveries, clones and backups on request. Each is a [`record`] in the store, which any server can continue.
+//!
+//! 1. The leader admits a pending operation. It chooses the nodes, the id of the new copies, and the server that executes it.
+//! 2. That server fills the copies while the pods run.
+//! 3. It locks the volumes, deletes their pods, waits until the nodes have released the old copies, and completes the new ones.
+//! 4. One transaction changes all volumes and the record. It requires the versions that the server has read, so a server whose
+//!    attempt was ended meanwhile changes nothing.
+//! 5. The leader creates the pods without a controller again, and tells the nodes which copies to retire.
+//!
+//! Any failure before step 4 leads to one transaction that unlocks the volumes and lists the new copies for removal.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `record`, `objects` | the record, and the other objects as the decisions see them |
+//! | `plan` | all decisions, as pure functions |
+//! | `environment`, `live` | what the decisions act on, and its implementation in a server |
+//! | `dispatcher`, `executor`, `transfer` | follow all records, execute one attempt, and give its orders to the nodes |
+//! | `triggers`, `restored` | create operations for clones, for nodes that are out of service, and for a restored cluster |
+
+mod dispatcher;
+mod environment;
+mod executor;
+#[cfg(test)]
+mod fixtures;
+mod live;
+#[cfg(test)]
+mod model;
+pub mod objects;
+mod plan;
+pub mod record;
+pub mod restored;
+mod transfer;
+mod triggers;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+pub use plan::pods::groups;
+pub use plan::volumes::claims_on;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::Context;
+use live::Live;
+
+/// Takes the part of this server in all operations, until `stop`. `server_dir` is the directory of its store.
+pub fn run(context: Context, server_dir: PathBuf, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (live, changed) = (Arc::new(Live::new(context)), Notify::new());
+        let working = async {
+            let restore = restored::begin(&live, &server_dir).await;
+            tokio::join!(
+                restored::finish(&live, &server_dir, restore),
+                live.report_changes(&changed),
+                dispatcher::run(live.clone(), &changed),
+                triggers::run(&live, &stop),
+            )
+        };
+        stop.run_until_cancelled(working).await;
+    })
+}

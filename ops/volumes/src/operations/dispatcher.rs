@@ -1,0 +1,333 @@
+//! Follows all records on one server. Every server offers its backups and executes the attempts that name it. The leader also
+//! admits operations, ends the attempts of silent servers, and cleans up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use command::failure::{Code, Failure};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use volume_data::orders::Order;
+
+use super::environment::Environment;
+use super::objects::{Objects, Write};
+use super::plan::attempt::{self, Abort};
+use super::plan::{admission, cleanup, offers};
+use super::record::{Disposal, Leftover, Offer, Operation, Phase, Record};
+use super::{executor, transfer};
+
+/// An attempt without a sign of life for this time is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The shortest time between two passes over the records.
+const PASS_GAP: Duration = Duration::from_millis(50);
+/// The longest one while an operation is unfinished, while a cleanup is due, and while records wait for their expiry.
+const PASS_EVERY: [Duration; 3] =
+    [Duration::from_millis(500), Duration::from_secs(2), Duration::from_mins(1)];
+/// The time between two decisions about a waiting record. A decision reads all volumes, so a pass makes only a few.
+const ADMISSION_EVERY: Duration = Duration::from_secs(1);
+const ADMISSIONS_MAX: usize = 16;
+/// Jobs of one kind at a time, other than attempts.
+const JOBS_MAX: usize = 4;
+/// The pause after a failed job, which doubles up to the second value.
+const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_mins(2)];
+/// How often an update of a record is tried while other servers write it.
+const UPDATES_MAX: usize = 10;
+
+/// The work for one record that runs beside the passes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Attempt,
+    Offer,
+    /// A step of `plan::cleanup`, or the end of an attempt.
+    Step,
+    Orders,
+}
+
+struct Dispatcher {
+    environment: Arc<dyn Environment>,
+    tasks: JoinSet<(String, Job, Result<(), Failure>)>,
+    running: BTreeSet<(Job, String)>,
+    known: BTreeMap<String, Known>,
+}
+
+/// What this server remembers about a record.
+struct Known {
+    revision: u64,
+    /// When this server first saw that revision.
+    since: Instant,
+    decided: Option<Instant>,
+    /// When a job may run again, and the pause after its next failure.
+    paused: BTreeMap<Job, (Instant, Duration)>,
+}
+
+/// `changed` reports the changes of records and of the leadership.
+pub(super) async fn run(environment: Arc<dyn Environment>, changed: &Notify) {
+    let mut dispatcher =
+        Dispatcher { environment, tasks: JoinSet::new(), running: BTreeSet::new(), known: BTreeMap::new() };
+    loop {
+        let pause = dispatcher.pass().await;
+        sleep(PASS_GAP).await;
+        tokio::select! {
+            biased;
+            Some(ended) = dispatcher.tasks.join_next() => match ended {
+                Ok((id, job, result)) => dispatcher.on_end(id, job, result),
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                Err(_) => return,
+            },
+            () = changed.notified() => {}
+            () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+        }
+    }
+}
+
+impl Dispatcher {
+    /// Returns the time until the next pass, if one is needed without a change.
+    async fn pass(&mut self) -> Option<Duration> {
+        let (term, objects) = (self.environment.term(), self.environment.objects());
+        let all = Operation::all(&*objects);
+        self.remember(&all);
+        let own = self.environment.id();
+        for operation in &all {
+            self.take_part(&*objects, operation, &own);
+            if let Some(term) = term {
+                self.supervise(&*objects, operation, term);
+            }
+        }
+        let admission = term.and_then(|_| self.admit(&*objects, &all, &own));
+        drop(objects);
+        if let Some(write) = admission
+            && let Err(failure) = self.environment.commit(vec![write], term).await
+        {
+            tracing::debug!(failure = failure.summary(), "cannot admit an operation");
+        }
+        let urgency = |Operation { record, .. }: &Operation| match record.phase.is_finished() {
+            false => 0,
+            true if record.pods.len() + record.leftovers.len() > 0 => 1,
+            true => 2,
+        };
+        all.iter().map(urgency).min().map(|urgency| PASS_EVERY[urgency])
+    }
+
+    fn remember(&mut self, all: &[Operation]) {
+        let (mut before, now) = (std::mem::take(&mut self.known), Instant::now());
+        for operation in all {
+            let revision = operation.revision();
+            let fresh = || Known { revision, since: now, decided: None, paused: BTreeMap::new() };
+            let known = match before.remove(&operation.id) {
+                Some(known) if known.revision == revision => known,
+                Some(known) => Known { paused: known.paused, ..fresh() },
+                None => fresh(),
+            };
+            self.known.insert(operation.id.clone(), known);
+        }
+    }
+
+    /// What every server does.
+    fn take_part(&mut self, objects: &dyn Objects, operation: &Operation, own: &str) {
+        let (environment, Operation { id, record, .. }) = (self.environment.clone(), operation);
+        if record.phase == Phase::Pending && record.kind.reads_backups() && !record.offers.contains_key(own) {
+            self.start(id, Job::Offer, || offer(environment, operation.clone()));
+        } else if record.phase.is_running()
+            && record.server == own
+            && !self.running.contains(&(Job::Attempt, id.clone()))
+        {
+            if record.beat == 0 {
+                self.start(id, Job::Attempt, || executor::run(environment, operation.clone()));
+            } else {
+                self.give_up(objects, operation, "its server was restarted or cut off", None);
+            }
+        }
+    }
+
+    /// What the leader does, except admissions.
+    fn supervise(&mut self, objects: &dyn Objects, operation: &Operation, term: u64) {
+        let (environment, Operation { id, record, .. }) = (self.environment.clone(), operation);
+        let unchanged = self.known[id].since.elapsed();
+        if record.phase.is_running() {
+            if unchanged >= SILENCE_MAX {
+                self.give_up(objects, operation, "its server gives no sign of life", Some(term));
+            }
+            return;
+        }
+        if let Some(step) = cleanup::next(objects, operation, unchanged, environment.now()) {
+            self.start(id, Job::Step, || clean_up(environment.clone(), id.clone(), step));
+        }
+        let due = cleanup::due(objects, record);
+        if !due.is_empty() {
+            self.start(id, Job::Orders, || dispose(environment, id.clone(), due));
+        }
+    }
+
+    fn give_up(&mut self, objects: &dyn Objects, operation: &Operation, why: &str, term: Option<u64>) {
+        let failure = Failure::new(Code::Unavailable, "the operation was interrupted")
+            .why(why)
+            .fix("repeat the command");
+        let environment = self.environment.clone();
+        let writes = attempt::roll_back(objects, operation, Abort::Retry(failure), environment.now());
+        self.start(
+            &operation.id,
+            Job::Step,
+            || async move { environment.commit(writes, term).await.map(drop) },
+        );
+    }
+
+    /// The write for one pending record. The next pass decides about the others, so that it sees this one.
+    fn admit(&mut self, objects: &dyn Objects, all: &[Operation], own: &str) -> Option<Write> {
+        let is_due = |one: &&Operation| {
+            let Record { kind, phase, is_dry_run, .. } = one.record;
+            phase == Phase::Pending
+                && self.known[&one.id].decided.is_none_or(|at| at.elapsed() >= ADMISSION_EVERY)
+                && (is_dry_run || one.is_cancelled() || admission::has_turn(kind, all))
+        };
+        let mut due = Vec::from_iter(all.iter().filter(is_due));
+        if due.len() > ADMISSIONS_MAX {
+            due.sort_by_key(|one| self.known[&one.id].decided);
+            due.truncate(ADMISSIONS_MAX);
+        }
+        let (environment, now) = (&self.environment, self.environment.now());
+        let servers = if due.is_empty() { Vec::new() } else { environment.servers() };
+        due.into_iter().find_map(|operation| {
+            let known = self.known.get_mut(&operation.id)?;
+            known.decided = Some(Instant::now());
+            let (copy, unchanged) = (&format!("{:016x}", environment.random()), known.since.elapsed());
+            let is_enabled = environment.is_enabled();
+            let inputs = admission::Inputs { now, own, servers: &servers, is_enabled, operations: all, copy, unchanged };
+            let record = admission::next(objects, operation, &inputs)?;
+            tracing::info!(id = operation.id, kind = ?record.kind, phase = ?record.phase, note = record.message, "operation on volumes");
+            Some(operation.write(record, now))
+        })
+    }
+
+    fn start<F>(&mut self, id: &str, job: Job, work: impl FnOnce() -> F)
+    where
+        F: Future<Output = Result<(), Failure>> + Send + 'static,
+    {
+        let is_paused = self.known[id].paused.get(&job).is_some_and(|(until, _)| Instant::now() < *until);
+        let is_full =
+            job != Job::Attempt && self.running.iter().filter(|(other, _)| *other == job).count() >= JOBS_MAX;
+        if !is_paused && !is_full && self.running.insert((job, id.to_owned())) {
+            let (id, work) = (id.to_owned(), work());
+            self.tasks.spawn(async move { (id, job, work.await) });
+        }
+    }
+
+    fn on_end(&mut self, id: String, job: Job, result: Result<(), Failure>) {
+        if let Some(Known { paused, .. }) = self.known.get_mut(&id) {
+            let pause = paused.remove(&job).map_or(RETRY[0], |(_, pause)| pause);
+            if let Err(failure) = result {
+                tracing::warn!(
+                    id,
+                    ?job,
+                    failure = failure.summary(),
+                    "a step of an operation on volumes failed, retrying"
+                );
+                // The end of an attempt is a step too, and unlocks volumes.
+                let longest = if job == Job::Orders { RETRY[1] } else { SILENCE_MAX / 2 };
+                paused.insert(job, (Instant::now() + pause, (pause * 2).min(longest)));
+            }
+        }
+        self.running.remove(&(job, id));
+    }
+}
+
+/// Adds the best backups of this server to a record.
+async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Result<(), Failure> {
+    let record = &operation.record;
+    let (destinations, sources) = {
+        let objects = environment.objects();
+        let sources =
+            record.claims.iter().map(|claim| (claim.name.clone(), offers::source(&*objects, record, claim)));
+        (offers::destinations(&*objects, record, environment.destination()), Vec::from_iter(sources))
+    };
+    let mut all = Vec::new();
+    for destination in destinations {
+        let (snapshots, failure) = match listed(&*environment, &destination, &sources).await {
+            Ok(found) => (offers::pick(&found, record.at), None),
+            Err(failure) => (BTreeMap::new(), Some(failure)),
+        };
+        all.push(Offer { destination, snapshots, failure });
+    }
+    let best = all.into_iter().max_by_key(offers::rank).unwrap_or_default();
+    update(&*environment, &operation.id, &|now| {
+        let is_asked = now.phase == Phase::Pending && now.attempt == record.attempt;
+        is_asked && now.offers.insert(environment.id(), best.clone()).is_none()
+    })
+    .await
+}
+
+async fn listed(
+    environment: &dyn Environment,
+    destination: &Path,
+    sources: &[(String, String)],
+) -> Result<Vec<offers::Backups>, Failure> {
+    let mut found = Vec::new();
+    for (claim, volume) in sources {
+        if api_objects::directories::is_name(volume) {
+            let snapshots = environment.snapshots(destination, volume).await?;
+            found.push(offers::Backups { claim: claim.clone(), volume: volume.clone(), snapshots });
+        }
+    }
+    Ok(found)
+}
+
+async fn clean_up(environment: Arc<dyn Environment>, id: String, step: cleanup::Step) -> Result<(), Failure> {
+    let result = match step {
+        cleanup::Step::Commit(writes) => environment.commit(writes, None).await.map(drop),
+        cleanup::Step::DeletePods(deletions) => executor::delete_pods(&*environment, deletions).await,
+        cleanup::Step::CreatePod(pod) => environment.create_pod(pod).await,
+    };
+    // The text of a refusal may change each time, and one is enough.
+    if let Some(refusal) = result.as_ref().err().filter(|failure| failure.code() == Code::Permission as u8) {
+        let warning = format!("the servers keep trying: {}", refusal.summary());
+        update(&*environment, &id, &|record| {
+            let is_new =
+                !record.warnings.iter().any(|known| known.split(':').next() == warning.split(':').next());
+            record.warnings.extend(is_new.then(|| warning.clone()));
+            is_new
+        })
+        .await?;
+    }
+    result
+}
+
+/// Gives the nodes their orders. A node that fails does not delay the others.
+async fn dispose(environment: Arc<dyn Environment>, id: String, due: Vec<Leftover>) -> Result<(), Failure> {
+    let (mut done, mut result) = (Vec::new(), Ok(()));
+    for leftover in due {
+        let order = match leftover.order {
+            Disposal::Retire => Order::Retire(leftover.place.clone()),
+            Disposal::Discard => Order::Discard(leftover.place.clone()),
+        };
+        match transfer::execute(&*environment, &leftover.node, order).await {
+            Ok(_) => done.push(leftover),
+            Err(failure) => result = Err(failure),
+        }
+    }
+    update(&*environment, &id, &|record| {
+        record.leftovers.extract_if(.., |one| done.contains(one)).count() > 0
+    })
+    .await?;
+    result
+}
+
+/// Changes the newest version of a record, if `change` returns true.
+async fn update(
+    environment: &dyn Environment,
+    id: &str,
+    change: &(dyn Fn(&mut Record) -> bool + Sync),
+) -> Result<(), Failure> {
+    for _ in 0..UPDATES_MAX {
+        let Some(operation) = Operation::read(&*environment.objects(), id) else { return Ok(()) };
+        let mut record = operation.record.clone();
+        if !change(&mut record)
+            || environment.commit(vec![operation.write(record, environment.now())], None).await?
+        {
+            return Ok(());
+        }
+        sleep(PASS_GAP).await;
+    }
+    Err(Failure::new(Code::Conflict, "cannot update the record").why("other servers keep changing it"))
+}

@@ -1,0 +1,169 @@
+//! Executes one attempt on the server that its record names: runs the orders, and commits the steps that `plan::attempt` decides.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use command::failure::{Code, Failure};
+use futures::StreamExt as _;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use volume_data::orders::Order;
+
+use super::environment::Environment;
+use super::objects::{CONFIG_MAPS, Write};
+use super::plan::attempt::{self, Abort, Inputs, Orders, Stage, Step, Users};
+use super::plan::pods::Deletion;
+use super::record::{CANCEL, Operation, Phase, Record};
+use super::transfer::{self, Transfer};
+
+/// A server that has written nothing for this time ends its orders, before the leader gives the attempt up.
+const LEASE: Duration = Duration::from_secs(15);
+/// The time between two looks at the objects while the pods run, and while they are stopped.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+const LOOK_EVERY_LOCKED: Duration = Duration::from_millis(200);
+/// Requests to delete pods at a time.
+const DELETIONS_MAX: usize = 16;
+
+struct Attempt<'a> {
+    environment: &'a dyn Environment,
+    /// The last version that was read.
+    operation: Operation,
+    orders: &'a watch::Sender<Orders>,
+    written: Instant,
+    locked: Option<(Users, Instant)>,
+    /// Whether a volume may name the new copies.
+    may_have_switched: bool,
+}
+
+/// Executes an attempt that has not begun, until it has ended or is no longer this server's.
+pub(super) async fn run(environment: Arc<dyn Environment>, operation: Operation) -> Result<(), Failure> {
+    let (record, written) = (Record { beat: 1, ..operation.record.clone() }, Instant::now());
+    if !environment.commit(vec![operation.write(record.clone(), environment.now())], None).await? {
+        return Ok(());
+    }
+    let orders = Arc::new(watch::Sender::new(Orders::default()));
+    // The data flows while this task waits for the store.
+    let transferring = AbortOnDropHandle::new(tokio::spawn({
+        let (environment, record, orders) = (environment.clone(), record.clone(), orders.clone());
+        async move { Transfer::new(&*environment, &record, &orders).run().await }
+    }));
+    let mut attempt = Attempt {
+        environment: &*environment,
+        operation,
+        orders: &orders,
+        written,
+        locked: None,
+        may_have_switched: false,
+    };
+    let is_ended_here = attempt.follow().await;
+    transferring.abort();
+    if let Err(error) = transferring.await
+        && error.is_panic()
+    {
+        std::panic::resume_unwind(error.into_panic());
+    }
+    // The leader may have had the copies removed before the orders of this server created them.
+    if !is_ended_here && !attempt.may_have_switched {
+        for (node, target) in record.claims.iter().filter_map(|claim| claim.target()) {
+            drop(timeout(LEASE, transfer::execute(&*environment, node, Order::Discard(target.place))).await);
+        }
+    }
+    Ok(())
+}
+
+/// Deletes pods, and returns the first failure.
+pub(super) async fn delete_pods(
+    environment: &dyn Environment,
+    deletions: Vec<Deletion>,
+) -> Result<(), Failure> {
+    let requests = Vec::from_iter(deletions.into_iter().map(|deletion| environment.delete_pod(deletion)));
+    let results: Vec<_> = futures::stream::iter(requests).buffer_unordered(DELETIONS_MAX).collect().await;
+    results.into_iter().collect()
+}
+
+impl Attempt<'_> {
+    /// Returns whether this server has ended the attempt in the store.
+    async fn follow(&mut self) -> bool {
+        let mut changes = self.orders.subscribe();
+        while self.written.elapsed() < LEASE {
+            changes.mark_unchanged();
+            let Some(step) = self.next() else { return false };
+            let is_last = matches!(step, Step::Switch(_) | Step::End(_));
+            self.may_have_switched |= matches!(step, Step::Switch(_));
+            let is_applied = match step {
+                Step::Commit(writes) | Step::Switch(writes) | Step::End(writes) => self.commit(writes).await,
+                Step::DeletePods(deletions) => match delete_pods(self.environment, deletions).await {
+                    Err(failure) if failure.code() == Code::Permission as u8 => {
+                        return self.fail(failure).await;
+                    }
+                    _ => false,
+                },
+                Step::Proceed => self.orders.send_if_modified(|orders| {
+                    let is_waiting = matches!(orders.stage, Stage::Filled);
+                    if is_waiting {
+                        orders.stage = Stage::Draining;
+                    }
+                    is_waiting
+                }),
+                Step::Wait => false,
+            };
+            if is_applied && is_last {
+                return true;
+            }
+            if !is_applied {
+                let pause = if self.locked.is_some() { LOOK_EVERY_LOCKED } else { LOOK_EVERY };
+                drop(timeout(pause, changes.changed()).await);
+            }
+        }
+        false
+    }
+
+    /// `None` if the attempt has ended.
+    fn next(&mut self) -> Option<Step> {
+        let objects = self.environment.objects();
+        let Some(operation) = Operation::read(&*objects, &self.operation.id) else {
+            // A deletion cancels. The record comes back, because only it leads to the cleanup.
+            let mut object = self.operation.record.config_map(&self.operation.id);
+            object["data"][CANCEL] = "true".into();
+            return Some(Step::Commit(vec![Write::put(CONFIG_MAPS, object)]));
+        };
+        let (own, read) = (&self.operation.record, &operation.record);
+        if !read.phase.is_running() || read.attempt != own.attempt || read.claims != own.claims {
+            return None;
+        }
+        if read.phase == Phase::Stopping && self.locked.is_none() {
+            self.locked = Some((Users::of(&*objects, read), Instant::now()));
+        }
+        let orders = self.orders.borrow().clone();
+        let inputs = Inputs {
+            now: self.environment.now(),
+            orders: &orders,
+            since_write: self.written.elapsed(),
+            locked: self.locked.as_ref().map(|(users, at)| (users, at.elapsed())),
+            is_store_full: self.environment.is_store_full(),
+        };
+        let step = attempt::next(&*objects, &operation, &inputs);
+        self.operation = operation;
+        Some(step)
+    }
+
+    async fn fail(&mut self, failure: Failure) -> bool {
+        let now = self.environment.now();
+        let writes =
+            attempt::roll_back(&*self.environment.objects(), &self.operation, Abort::Fail(failure), now);
+        self.commit(writes).await
+    }
+
+    async fn commit(&mut self, writes: Vec<Write>) -> bool {
+        let began = Instant::now();
+        let reply =
+            timeout(LEASE.saturating_sub(self.written.elapsed()), self.environment.commit(writes, None))
+                .await;
+        let is_applied = matches!(reply, Ok(Ok(true)));
+        if is_applied {
+            self.written = began;
+        }
+        is_applied
+    }
+}

@@ -1,0 +1,375 @@
+//! Decides the next step of an attempt, and builds the two transactions that end it: the switch and the rollback.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use api_objects::copies::{self, LOCK};
+use api_objects::directories::{self, USED, annotation};
+use api_objects::provisioning::{self, SELECTED_NODE};
+use api_objects::tree::{int_at, set, str_at};
+use command::failure::{Code, Failure};
+use jiff::Timestamp;
+use json_tree::{Value, json};
+use volume_data::orders::{Outcome, Progress};
+
+use super::nodes::Nodes;
+use super::pods::{self, Deletion, Stop};
+use super::volumes;
+use crate::operations::objects::{self, CLAIMS, Objects, VOLUMES, Write, annotate};
+use crate::operations::record::{Claim, Disposal, Kind, Leftover, Location, Operation, Phase, Record};
+
+/// The attempts of one operation.
+const ATTEMPTS_MAX: u32 = 3;
+/// The shortest time between two writes of the progress, and the longest between two signs of life.
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+const BEAT_EVERY: Duration = Duration::from_secs(5);
+/// How long a node may take to release a volume after the grace period of its pods.
+const RELEASE_WAIT: Duration = Duration::from_mins(2);
+
+/// How far the orders of an attempt are.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Orders {
+    pub(crate) stage: Stage,
+    /// By the position of the claim.
+    pub(crate) progress: Vec<Progress>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Stage {
+    #[default]
+    Filling,
+    /// All that can be copied while the pods run is copied. The orders wait for [`Step::Proceed`].
+    Filled,
+    /// The nodes wait until no pod has the old copies.
+    Draining,
+    /// The rest is copied.
+    Finishing,
+    Complete(Outcome),
+    Failed(Failure),
+}
+
+/// What the server of an attempt knows, besides the objects.
+pub(crate) struct Inputs<'a> {
+    pub(crate) now: Timestamp,
+    pub(crate) orders: &'a Orders,
+    pub(crate) since_write: Duration,
+    /// The pods at the time of the lock, and the time since then.
+    pub(crate) locked: Option<(&'a Users, Duration)>,
+    pub(crate) is_store_full: bool,
+}
+
+/// The pods that may have had the volumes when those were locked.
+pub(crate) struct Users {
+    uids: BTreeSet<String>,
+    grace: Duration,
+}
+
+#[derive(Debug)]
+pub(crate) enum Step {
+    Commit(Vec<Write>),
+    /// A transaction after which the volumes name the new copies.
+    Switch(Vec<Write>),
+    /// A transaction that ends the attempt and changes no copy of a volume.
+    End(Vec<Write>),
+    DeletePods(Vec<Deletion>),
+    /// The volumes are locked, so the orders go on.
+    Proceed,
+    Wait,
+}
+
+/// Why an attempt ends without a switch.
+pub(crate) enum Abort {
+    Cancel,
+    Fail(Failure),
+    /// Another attempt may succeed.
+    Retry(Failure),
+}
+
+/// A claim of the operation with its objects.
+struct Current<'a> {
+    claim: &'a Claim,
+    object: Value,
+    volume: Option<Value>,
+}
+
+impl Users {
+    pub(crate) fn of(objects: &dyn Objects, record: &Record) -> Self {
+        let pods = pods::of(objects, record);
+        let fields = ["spec.terminationGracePeriodSeconds", "metadata.deletionGracePeriodSeconds"];
+        let longest = pods.iter().flat_map(|pod| fields.map(|path| int_at(pod, path))).flatten().max();
+        Self {
+            uids: pods.iter().map(|pod| objects::uid(pod).to_owned()).collect(),
+            grace: Duration::from_secs(longest.unwrap_or(0).unsigned_abs()),
+        }
+    }
+}
+
+/// The next step of the server that executes the attempt of this record.
+pub(crate) fn next(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) -> Step {
+    advance(objects, operation, inputs)
+        .unwrap_or_else(|abort| Step::End(roll_back(objects, operation, abort, inputs.now)))
+}
+
+fn advance(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) -> Result<Step, Abort> {
+    let record = &operation.record;
+    check_orders(operation, inputs)?;
+    if record.kind == Kind::Backup {
+        return Ok(match &inputs.orders.stage {
+            Stage::Complete(outcome) => {
+                Step::End(vec![operation.write(backed_up(record, outcome, inputs.now), inputs.now)])
+            }
+            _ => beat(operation, inputs),
+        });
+    }
+    let current = record
+        .claims
+        .iter()
+        .map(|claim| current(objects, operation, claim))
+        .collect::<Result<Vec<_>, _>>()?;
+    let Some((users, since_lock)) = inputs.locked else {
+        return match inputs.orders.stage {
+            Stage::Filled => lock(objects, operation, current, inputs).map(Step::Commit),
+            _ => Ok(beat(operation, inputs)),
+        };
+    };
+    // A pod that came later cannot have the volume. On the right node it just waits for the switch.
+    let mut bound = if record.kind == Kind::Clone { Vec::new() } else { pods::of(objects, record) };
+    bound.retain(|pod| {
+        !str_at(pod, "spec.nodeName").is_empty()
+            && (users.uids.contains(objects::uid(pod)) || pods::is_misplaced(pod, record))
+    });
+    match (pods::stop(&bound, record).map_err(Abort::Fail)?, &inputs.orders.stage) {
+        (_, Stage::Filled) => Ok(Step::Proceed),
+        (_, Stage::Draining) if since_lock > users.grace.saturating_add(RELEASE_WAIT) => Err(Abort::Fail(
+            Failure::new(Code::TimedOut, "the pods have not released the volumes")
+                .fix("see `kubectl describe pod`"),
+        )),
+        (Stop::Save(saved), _) => Ok(Step::Commit(vec![operation.write(*saved, inputs.now)])),
+        (Stop::Delete(deletions), _) if inputs.since_write < BEAT_EVERY => Ok(Step::DeletePods(deletions)),
+        (Stop::Nothing, Stage::Complete(outcome)) => {
+            switch(objects, operation, current, (outcome, inputs)).map(Step::Switch)
+        }
+        _ => Ok(beat(operation, inputs)),
+    }
+}
+
+fn check_orders(operation: &Operation, inputs: &Inputs<'_>) -> Result<(), Abort> {
+    if operation.is_cancelled() {
+        return Err(Abort::Cancel);
+    }
+    if inputs.is_store_full {
+        return Err(Abort::Fail(
+            Failure::new(Code::Conflict, "the disk of the servers is full").fix("see `kontiki status`"),
+        ));
+    }
+    let Record { kind, namespace, claims, .. } = &operation.record;
+    let has_failed = matches!(inputs.orders.stage, Stage::Failed(_));
+    let mut advice = None;
+    for (claim, Progress { total, .. }) in claims.iter().zip(&inputs.orders.progress) {
+        let fix = || format!("enlarge the claim {namespace}/{}, and repeat the command", claim.name);
+        let is_converted = *kind == Kind::Move && claim.from.as_ref().is_some_and(|from| from.copy.is_none());
+        if is_converted && *total > claim.bytes && claim.file_system.as_deref() != Some("directory") {
+            let (files, size) = (volumes::size(*total), volumes::size(claim.bytes));
+            let failure =
+                Failure::new(Code::Conflict, format!("the files of {} do not fit into its size", claim.name));
+            return Err(Abort::Fail(
+                failure.why(format!("they have {files}, and the claim has {size}")).fix(fix()),
+            ));
+        }
+        if has_failed && *kind != Kind::Backup && *total > claim.bytes / 5 * 4 {
+            advice = Some(format!("if the new copy was full, {}", fix()));
+        }
+    }
+    match (&inputs.orders.stage, advice) {
+        (Stage::Failed(failure), _) if operation.record.cluster.is_some() => {
+            Err(Abort::Retry(failure.clone()))
+        }
+        (Stage::Failed(failure), Some(advice)) => Err(Abort::Fail(failure.clone().or_fix(advice))),
+        (Stage::Failed(failure), None) => Err(Abort::Fail(failure.clone())),
+        _ => Ok(()),
+    }
+}
+
+/// Reads the objects of a claim, which must be as the attempt has found them.
+fn current<'a>(objects: &dyn Objects, operation: &Operation, claim: &'a Claim) -> Result<Current<'a>, Abort> {
+    let (record, name) = (&operation.record, &claim.name);
+    let is_same = |object: &Value| objects::uid(object) == claim.uid && !objects::is_being_deleted(object);
+    let object = objects.get(CLAIMS, &record.namespace, name).filter(is_same);
+    let object = object
+        .ok_or_else(|| Abort::Fail(Failure::new(Code::Conflict, format!("the claim {name} was deleted"))))?;
+    let volume = objects.get(VOLUMES, "", &claim.volume);
+    let lock = (record.phase == Phase::Stopping).then_some(operation.id.as_str());
+    let is_unchanged = match (&volume, &claim.from) {
+        (Some(volume), Some(from)) => {
+            volumes::names(volume, from)
+                && directories::claim_uid(volume) == claim.uid
+                && copies::bytes(volume) == claim.bytes
+                && annotation(volume, LOCK) == lock
+        }
+        (None, None) => {
+            volumes::requested(&object) == claim.bytes
+                && ["", &claim.volume].contains(&str_at(&object, "spec.volumeName"))
+        }
+        _ => false,
+    };
+    let retry = |what: String| Err(Abort::Retry(Failure::new(Code::Conflict, what)));
+    match claim.from.as_ref().filter(|from| claim.is_lost && Nodes::of(objects, record).is_alive(&from.node))
+    {
+        Some(from) => retry(format!("the node {} is back", from.node)),
+        None if !is_unchanged => retry(format!("the volume of {name} was changed")),
+        None => Ok(Current { claim, object, volume }),
+    }
+}
+
+fn beat(operation: &Operation, inputs: &Inputs<'_>) -> Step {
+    let record = with_progress(&operation.record, inputs);
+    let wait = if record.progress == operation.record.progress { BEAT_EVERY } else { PROGRESS_EVERY };
+    if inputs.since_write < wait {
+        Step::Wait
+    } else {
+        Step::Commit(vec![operation.write(record, inputs.now)])
+    }
+}
+
+fn with_progress(record: &Record, inputs: &Inputs<'_>) -> Record {
+    let sum =
+        |part: fn(&Progress) -> u64| inputs.orders.progress.iter().map(part).fold(0, u64::saturating_add);
+    let progress = Progress { bytes: sum(|one| one.bytes), total: sum(|one| one.total) };
+    Record { progress, beat: record.beat.saturating_add(1), ..record.clone() }
+}
+
+fn backed_up(record: &Record, outcome: &Outcome, now: Timestamp) -> Record {
+    let mut record = record.clone();
+    for (claim, snapshot) in record.claims.iter_mut().zip(&outcome.snapshots) {
+        (claim.snapshot, claim.time) = (snapshot.id.clone(), Some(snapshot.time));
+    }
+    let bytes = outcome.snapshots.iter().map(|snapshot| snapshot.bytes).fold(0, u64::saturating_add);
+    record.warnings.extend(outcome.warnings.iter().cloned());
+    Record { progress: Progress { bytes, total: bytes }, ..record.ended(Phase::Done, None, now) }
+}
+
+fn lock(
+    objects: &dyn Objects,
+    operation: &Operation,
+    all: Vec<Current<'_>>,
+    inputs: &Inputs<'_>,
+) -> Result<Vec<Write>, Abort> {
+    let record = &operation.record;
+    check_targets(objects, record)?;
+    // Pods may have come since the admission.
+    let pods = if record.kind == Kind::Clone { Vec::new() } else { pods::of(objects, record) };
+    pods::check(&pods).map_err(Abort::Fail)?;
+    let is_leaving =
+        |claim: &&Claim| claim.from.as_ref().map(|from| &from.node) != claim.to.as_ref().map(|to| &to.node);
+    let to = record
+        .claims
+        .iter()
+        .find(is_leaving)
+        .and_then(|claim| Nodes::of(objects, record).named(&claim.to.as_ref()?.node));
+    if let Some((node, why)) =
+        to.as_ref().and_then(|node| Some((node, pods.iter().find_map(|pod| node.refusal_of(pod))?)))
+    {
+        return Err(Abort::Retry(
+            Failure::new(Code::Conflict, format!("the node {} no longer fits", node.name())).why(why),
+        ));
+    }
+    let mut writes =
+        vec![operation.write(Record { phase: Phase::Stopping, ..with_progress(record, inputs) }, inputs.now)];
+    for mut volume in all.into_iter().filter_map(|current| current.volume) {
+        annotate(&mut volume, LOCK, Some(&operation.id));
+        writes.push(Write::put(VOLUMES, volume));
+    }
+    Ok(writes)
+}
+
+fn check_targets(objects: &dyn Objects, record: &Record) -> Result<(), Abort> {
+    let mut targets = record.claims.iter().flat_map(|claim| &claim.to);
+    match targets.find(|to| !Nodes::of(objects, record).is_ready(&to.node)) {
+        Some(to) => {
+            Err(Abort::Retry(Failure::new(Code::Unavailable, format!("the node {} is not Ready", to.node))))
+        }
+        None => Ok(()),
+    }
+}
+
+fn switch(
+    objects: &dyn Objects,
+    operation: &Operation,
+    all: Vec<Current<'_>>,
+    (outcome, inputs): (&Outcome, &Inputs<'_>),
+) -> Result<Vec<Write>, Abort> {
+    check_targets(objects, &operation.record)?;
+    let (mut record, mut writes) = (with_progress(&operation.record, inputs), Vec::new());
+    for Current { claim, mut object, volume } in all {
+        let Some(to) = &claim.to else { continue };
+        let mut volume = volume.unwrap_or_else(|| new_volume(objects, claim, &object));
+        claim.place(to).assign(&mut volume, &to.host);
+        annotate(&mut volume, LOCK, None);
+        annotate(&mut volume, USED, Some("yes"));
+        directories::record_owner(&mut volume, &claim.uid);
+        writes.push(Write::put(VOLUMES, volume));
+        if annotation(&object, SELECTED_NODE) == Some(&to.node) {
+            writes.push(Write::unchanged(CLAIMS, &object));
+        } else {
+            annotate(&mut object, SELECTED_NODE, Some(&to.node));
+            writes.push(Write::put(CLAIMS, object));
+        }
+        record.leftovers.extend(claim.reachable().map(|from| leftover(claim, from, Disposal::Retire)));
+    }
+    record.warnings.extend(outcome.warnings.iter().cloned());
+    record.progress.bytes = record.progress.bytes.max(record.progress.total);
+    let record = match record.kind {
+        Kind::Clone => record.ended(Phase::Done, None, inputs.now),
+        _ => Record { phase: Phase::Starting, ..record },
+    };
+    writes.push(operation.write(record, inputs.now));
+    Ok(writes)
+}
+
+/// A volume as the API server would store it after its creation.
+fn new_volume(objects: &dyn Objects, claim: &Claim, object: &Value) -> Value {
+    let unknown = || json!({"metadata": {"name": str_at(object, "spec.storageClassName")}});
+    let mut volume =
+        provisioning::volume(object, &volumes::class(objects, object).unwrap_or_else(unknown), "", None);
+    set(&mut volume, "metadata.name", claim.volume.as_str());
+    set(&mut volume, "metadata.finalizers", json!(["kubernetes.io/pv-protection"]));
+    set(&mut volume, "status.phase", "Pending");
+    volume
+}
+
+/// The transaction that ends an attempt before its switch: the volumes are unlocked, and the new copies will be removed.
+pub(crate) fn roll_back(
+    objects: &dyn Objects,
+    operation: &Operation,
+    abort: Abort,
+    now: Timestamp,
+) -> Vec<Write> {
+    let (mut record, mut writes) = (operation.record.clone(), Vec::new());
+    for claim in &mut record.claims {
+        let volume = objects.get(VOLUMES, "", &claim.volume);
+        let unnamed =
+            claim.to.take().filter(|to| !volume.as_ref().is_some_and(|volume| volumes::names(volume, to)));
+        record.leftovers.extend(unnamed.map(|to| leftover(claim, &to, Disposal::Discard)));
+        if let Some(mut volume) = volume.filter(|volume| annotation(volume, LOCK) == Some(&operation.id)) {
+            annotate(&mut volume, LOCK, None);
+            writes.push(Write::put(VOLUMES, volume));
+        }
+        (claim.snapshot, claim.time) = (String::new(), None);
+    }
+    let record = match abort {
+        _ if operation.is_cancelled() => record.ended(Phase::Cancelled, None, now),
+        Abort::Cancel => record.ended(Phase::Cancelled, None, now),
+        Abort::Retry(failure) if record.attempt < ATTEMPTS_MAX => Record {
+            phase: Phase::Pending,
+            message: format!("beginning again: {}", failure.summary()),
+            ..record
+        },
+        Abort::Fail(failure) | Abort::Retry(failure) => record.ended(Phase::Failed, Some(failure), now),
+    };
+    writes.push(operation.write(record, now));
+    writes
+}
+
+fn leftover(claim: &Claim, location: &Location, order: Disposal) -> Leftover {
+    Leftover { node: location.node.clone(), place: claim.place(location), order }
+}

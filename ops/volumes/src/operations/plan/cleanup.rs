@@ -1,0 +1,132 @@
+//! Decides what follows an attempt: pods come back, nodes get their last orders, and records and locks go.
+
+use std::time::Duration;
+
+use api_objects::copies::{LOCK, OPERATION, Place};
+use api_objects::directories::annotation;
+use api_objects::tree::remove;
+use jiff::{SignedDuration, Timestamp};
+use json_tree::Value;
+use raft_store::Key;
+
+use super::nodes::Nodes;
+use super::pods::{self, Deletion, Stop};
+use crate::operations::objects::{self, CONFIG_MAPS, Objects, PODS, VOLUMES, Write, annotate};
+use crate::operations::record::{Kind, Leftover, NAMESPACE, Operation, Phase, Record};
+
+/// The time in which a scheduler has bound a pod for which it chose the old node before the lock.
+const SETTLE: Duration = Duration::from_secs(1);
+/// After this time an operation is done although a pod is not back. The pod remains a part of its cleanup.
+const START_WAIT: Duration = Duration::from_secs(30);
+/// How long a finished record stays.
+const KEEP: SignedDuration = SignedDuration::from_hours(24);
+/// The same for those that no user looks up later. A failed automatic operation is repeated when its record is gone.
+const KEEP_BRIEFLY: SignedDuration = SignedDuration::from_mins(5);
+/// How long a record waits for a node that was removed from the cluster.
+const ABSENCE_MAX: SignedDuration = SignedDuration::from_hours(30 * 24);
+
+#[derive(Debug)]
+pub(crate) enum Step {
+    Commit(Vec<Write>),
+    DeletePods(Vec<Deletion>),
+    CreatePod(Value),
+}
+
+/// The next step for a record without a running attempt, other than an order.
+pub(crate) fn next(
+    objects: &dyn Objects,
+    operation: &Operation,
+    unchanged: Duration,
+    now: Timestamp,
+) -> Option<Step> {
+    let record = &operation.record;
+    let commit = |record| Some(Step::Commit(vec![operation.write(record, now)]));
+    if record.phase == Phase::Starting {
+        let mut misplaced = pods::of(objects, record);
+        misplaced.retain(|pod| pods::is_misplaced(pod, record));
+        match pods::stop(&misplaced, record) {
+            _ if unchanged >= START_WAIT => return commit(record.clone().ended(Phase::Done, None, now)),
+            Ok(Stop::Save(saved)) => return commit(*saved),
+            Ok(Stop::Delete(deletions)) => return Some(Step::DeletePods(deletions)),
+            _ if record.pods.is_empty() && unchanged >= SETTLE => {
+                return commit(record.clone().ended(Phase::Done, None, now));
+            }
+            _ => {}
+        }
+    }
+    let mut rest = record.clone();
+    rest.pods.retain(|saved| !is_settled(objects, saved));
+    rest.leftovers.retain(|leftover| !is_obsolete(objects, record, leftover, now));
+    if rest.pods.len() + rest.leftovers.len() < record.pods.len() + record.leftovers.len() {
+        return commit(rest);
+    }
+    let is_clean = record.pods.is_empty() && record.leftovers.is_empty();
+    if is_clean
+        && record.phase.is_finished()
+        && record.finished.is_none_or(|at| now.duration_since(at) >= keep(record))
+    {
+        return Some(Step::Commit(vec![operation.delete()]));
+    }
+    record.pods.iter().find_map(|saved| replace(objects, record, saved))
+}
+
+/// The leftovers whose nodes can take an order now.
+pub(crate) fn due(objects: &dyn Objects, record: &Record) -> Vec<Leftover> {
+    let is_due =
+        |one: &&Leftover| Nodes::of(objects, record).is_ready(&one.node) && !is_named(objects, record, one);
+    record.leftovers.iter().filter(is_due).cloned().collect()
+}
+
+/// Unlocks a volume whose operation is gone or has no attempt. A record that cannot be read keeps its lock.
+pub(crate) fn release(objects: &dyn Objects, volume: &str) -> Option<Vec<Write>> {
+    let mut volume = objects.get(VOLUMES, "", volume)?;
+    let name = format!("{OPERATION}{}", annotation(&volume, LOCK)?);
+    let condition = match objects.get(CONFIG_MAPS, NAMESPACE, &name) {
+        Some(object) if Operation::of(object.clone())?.record.phase == Phase::Stopping => return None,
+        Some(object) => Write::unchanged(CONFIG_MAPS, &object),
+        None => Write::absent(Key::new(CONFIG_MAPS, NAMESPACE, name)),
+    };
+    annotate(&mut volume, LOCK, None);
+    Some(vec![condition, Write::put(VOLUMES, volume)])
+}
+
+fn keep(record: &Record) -> SignedDuration {
+    let is_repeated = record.is_automatic && record.phase == Phase::Failed;
+    if record.is_dry_run || is_repeated || matches!(record.kind, Kind::Backup | Kind::Clone) {
+        KEEP_BRIEFLY
+    } else {
+        KEEP
+    }
+}
+
+/// Whether a saved pod has a successor, or can have none.
+fn is_settled(objects: &dyn Objects, saved: &Value) -> bool {
+    let (namespace, name) = (objects::namespace(saved), objects::name(saved));
+    objects.get("namespaces", "", namespace).as_ref().is_none_or(objects::is_being_deleted)
+        || objects.get(PODS, namespace, name).is_some_and(|pod| objects::uid(&pod) != objects::uid(saved))
+}
+
+/// A saved pod is replaced also if it still runs, because the server of the attempt may be about to delete it.
+fn replace(objects: &dyn Objects, record: &Record, saved: &Value) -> Option<Step> {
+    let Some(pod) = objects.get(PODS, objects::namespace(saved), objects::name(saved)) else {
+        let mut pod = saved.clone();
+        remove(&mut pod, "metadata.uid");
+        return Some(Step::CreatePod(pod));
+    };
+    let is_switched = matches!(record.phase, Phase::Starting | Phase::Done);
+    pods::deletion(&pod, is_switched && pods::is_on_lost_node(&pod, record))
+        .map(|one| Step::DeletePods(vec![one]))
+}
+
+fn is_obsolete(objects: &dyn Objects, record: &Record, leftover: &Leftover, now: Timestamp) -> bool {
+    let is_old = record.finished.is_some_and(|at| now.duration_since(at) >= ABSENCE_MAX);
+    is_named(objects, record, leftover)
+        || (is_old && Nodes::of(objects, record).named(&leftover.node).is_none())
+}
+
+/// A volume that was restored from a backup of the objects may name a copy again.
+fn is_named(objects: &dyn Objects, record: &Record, leftover: &Leftover) -> bool {
+    let Some(volume) = objects.get(VOLUMES, "", &leftover.place.volume) else { return false };
+    Place::of(&volume).as_ref() == Some(&leftover.place)
+        && Nodes::of(objects, record).location(&volume).is_some_and(|named| named.node == leftover.node)
+}

@@ -1,0 +1,373 @@
+//! Decisions about the cluster of `fixtures`. The model test covers the steps of an attempt.
+
+use std::time::Duration;
+
+use api_objects::copies::{LOCK, Place, RECOVER, SPACE};
+use api_objects::provisioning::SELECTED_NODE;
+use api_objects::tree::set;
+use api_objects::volume_backups::STATUS;
+use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
+use volume_data::orders::{Progress, Snapshot};
+
+use super::attempt::{Orders, Step};
+use super::nodes::OUT_OF_SERVICE;
+use super::{admission, attempt, automatic, cleanup, offers, pods};
+use crate::context::Server;
+use crate::operations::fixtures::{self, SHOP};
+use crate::operations::objects::{
+    CLAIMS, CLASSES, CONFIG_MAPS, Change, Listed, NODES, Objects, PODS, VOLUMES,
+};
+use crate::operations::record::{ClusterRestore, Operation, Phase, Record};
+use crate::operations::restored::{self, Restored, VolumeRestore};
+
+const NOW: Timestamp = Timestamp::constant(100, 0);
+
+/// The pod `set` runs on `m` with the claims `a` and `b`. Each change is `RESOURCE/NAME` with fields to merge, or null.
+fn cluster(changes: &Value) -> Listed {
+    fn merge(object: &mut Value, change: &Value) {
+        match change.as_object() {
+            Some(fields) => fields.iter().for_each(|(key, value)| merge(&mut object[key.as_str()], value)),
+            None => *object = change.clone(),
+        }
+    }
+    let (mut objects, mut pod) = (fixtures::cluster(), fixtures::pod("set", "ab"));
+    set(&mut pod, "spec.nodeName", "m");
+    objects.insert(PODS, pod);
+    objects.insert(CLAIMS, fixtures::claim("new"));
+    for (path, change) in changes.as_object().into_iter().flatten() {
+        let (resource, name) = path.split_once('/').unwrap();
+        let key = objects
+            .0
+            .keys()
+            .find(|key| key.resource.starts_with(resource) && *key.name == *name)
+            .unwrap()
+            .clone();
+        match change.is_null() {
+            true => drop(objects.0.remove(&key)),
+            false => merge(objects.0.get_mut(&key).unwrap(), change),
+        }
+    }
+    objects
+}
+
+/// A request for the claim `a`, unless it names others. The only server offers a backup of `a` and of `new`.
+fn operation(id: &str, mut request: Value) -> Operation {
+    request["namespace"] = SHOP.into();
+    api_objects::tree::set_default(&mut request, "claims", json!([{"name": "a"}]));
+    let snapshots = json!({"a": ["s", NOW], "new": ["s", NOW]});
+    api_objects::tree::set_default(
+        &mut request,
+        "offers",
+        json!({"1": {"destination": "s3://b", "snapshots": snapshots}}),
+    );
+    Operation::of(json_tree::from_value::<Record>(request).unwrap().config_map(id)).unwrap()
+}
+
+fn admit(objects: &Listed, request: &Value, operations: &[Operation]) -> Option<Record> {
+    let servers = &[Server { id: "1".to_owned(), is_live: true, ..Server::default() }];
+    let (now, own, unchanged) = (NOW, "1", Duration::ZERO);
+    let inputs = admission::Inputs { now, own, servers, is_enabled: true, operations, copy: "c", unchanged };
+    admission::next(objects, &operation("x", request.clone()), &inputs)
+}
+
+/// Checks a part of the result: the phase, `CLAIM>NODE` for each new copy, the skipped claims, and the message.
+#[track_caller]
+fn check(request: &Value, changes: Value, expected: &str) {
+    let record = admit(&cluster(&changes), request, &[]).expect("a decision");
+    let copies =
+        record.claims.iter().filter_map(|claim| Some(format!(" {}>{}", claim.name, claim.to.as_ref()?.node)));
+    let found =
+        format!("{:?}{} {:?} {}", record.phase, copies.collect::<String>(), record.skipped, record.message);
+    assert!(found.contains(expected), "{found}");
+}
+
+fn ready(status: &str) -> Value {
+    json!({"status": {"conditions": [{"type": "Ready", "status": status}]}})
+}
+
+fn room(gibibytes: u64) -> Value {
+    json!({"metadata": {"annotations": {SPACE: json!({"bytes": gibibytes << 30, "hasImages": true}).to_string()}}})
+}
+
+#[test]
+fn a_move_takes_all_volumes_of_a_pod_to_a_node_where_it_can_run() {
+    let request = &json!({"kind": "move"});
+    let taint = json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": "NoSchedule"}]}});
+    let tolerant = json!({"spec": {"tolerations": [{"key": "k", "operator": "Exists"}]}});
+    let pinned = json!({"metadata": {"managedFields": [{"fieldsV1": {"f:spec": {"f:nodeName": {}}}}]}});
+    let mirror = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}});
+    check(request, json!({}), "Copying a>n b>n");
+    check(request, json!({"pods/set": {"status": {"phase": "Succeeded"}}}), "Copying a>n []");
+    check(request, json!({"nodes/n": taint, "pods/set": tolerant}), "Copying a>n b>n");
+    for (changes, reason) in [
+        (json!({"nodes/n": null}), "the cluster has no other node"),
+        (json!({"nodes/n": ready("Unknown")}), "n: it is not Ready"),
+        (json!({"nodes/n": {"spec": {"unschedulable": true}}}), "n: it is cordoned"),
+        (json!({"nodes/n": room(1)}), "it has room for 1024Mi, not for 2048Mi"),
+        (json!({"nodes/n": {"metadata": {"annotations": null}}}), "its agent is too old"),
+        (json!({"nodes/n": taint}), "does not tolerate its taint k"),
+        (
+            json!({"pods/set": {"spec": {"nodeSelector": {"disk": "fast"}}}}),
+            "selector or affinity of the pod set",
+        ),
+        (json!({"pods/set": pinned}), "the pod set has the nodeName m"),
+        (json!({"pods/set": mirror}), "it is a static pod"),
+        (json!({"nodes/m": ready("Unknown")}), "the node m is not Ready"),
+        (
+            json!({"persistentvolumeclaims/a": {"metadata": {"ownerReferences": [{"kind": "Pod"}]}}}),
+            "ephemeral",
+        ),
+        (json!({"persistentvolumeclaims/a": null}), "no such claim: shop/a"),
+        (json!({"persistentvolumes/pvc-a": {"spec": {"local": null}}}), "has no built-in volume"),
+        (json!({"persistentvolumes/pvc-a": {"spec": {"claimRef": {"uid": "other"}}}}), "no longer belongs"),
+    ] {
+        check(request, changes.clone(), "Failed []");
+        check(request, changes, reason);
+    }
+}
+
+#[test]
+fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
+    let (request, mut objects) = (json!({"kind": "move", "to": "m"}), cluster(&json!({})));
+    check(&request, json!({}), "Done []");
+    let mut old = objects.get(VOLUMES, "", "pvc-b").unwrap();
+    Place { volume: "pvc-b".to_owned(), copy: None }.assign(&mut old, "m");
+    objects.insert(VOLUMES, old);
+    let record = admit(&objects, &request, &[]).unwrap();
+    assert_eq!(Vec::from_iter(record.claims.iter().map(|claim| &*claim.name)), ["b"]);
+    let operation = Operation::of(record.config_map("x")).unwrap();
+    let is_refused = |total| {
+        let orders = &Orders { progress: vec![Progress { bytes: 0, total }], ..Orders::default() };
+        let inputs = attempt::Inputs {
+            now: NOW,
+            orders,
+            since_write: Duration::ZERO,
+            locked: None,
+            is_store_full: false,
+        };
+        matches!(attempt::next(&objects, &operation, &inputs), Step::End(_))
+    };
+    assert_eq!([is_refused(1 << 29), is_refused(3 << 29)], [false, true]);
+}
+
+#[test]
+fn one_operation_at_a_time_has_a_volume() {
+    let (objects, request) = (cluster(&json!({})), json!({"kind": "move"}));
+    let other = |phase: &str, volume: &str| {
+        operation(
+            "y",
+            json!({"kind": "restore", "phase": phase, "claims": [{"name": "z", "volume": volume}]}),
+        )
+    };
+    let next =
+        |others: &[Operation]| admit(&objects, &request, others).map(|record| (record.phase, record.message));
+    assert_eq!(
+        next(&[other("starting", "pvc-b")]),
+        Some((Phase::Pending, "waiting for the operation y".to_owned()))
+    );
+    assert_eq!(
+        next(&[other("done", "pvc-b"), other("copying", "pvc-z")]),
+        Some((Phase::Copying, String::new()))
+    );
+    assert_eq!(next(&[other("copying", "pvc-y"), other("copying", "pvc-z")]), None, "no turn is free");
+}
+
+#[test]
+fn a_restore_stays_on_its_node_and_a_recovery_needs_a_silent_one() {
+    let both = json!([{"name": "a"}, {"name": "b"}]);
+    let (restore, recover) =
+        (&json!({"kind": "restore", "claims": both}), &json!({"kind": "recover", "lost": "m"}));
+    check(restore, json!({}), "Copying a>m [\"b\"]");
+    check(restore, json!({"nodes/m": null}), "Copying a>n");
+    check(restore, json!({"persistentvolumes/pvc-a": null}), "Copying a>m");
+    check(restore, json!({"nodes/m": room(2)}), "it has room for 0Mi");
+    check(restore, json!({"nodes/m": ready("Unknown")}), "the node m is not Ready");
+    check(
+        &json!({"kind": "restore", "claims": [{"name": "new", "source": "pvc-a"}]}),
+        json!({}),
+        "Copying new>m",
+    );
+    check(recover, json!({}), "the node m is Ready");
+    check(recover, json!({"nodes/m": ready("False")}), "the node m is not lost");
+    check(recover, json!({"nodes/m": ready("Unknown")}), "Copying a>n");
+    check(&json!({"kind": "recover", "lost": "n"}), json!({}), "Done []");
+    let failure = json!({"code": "Unavailable", "what": "the bucket does not answer"});
+    check(
+        &json!({"kind": "restore", "offers": {"1": {"failure": failure}}}),
+        json!({}),
+        "Failed [] the bucket",
+    );
+}
+
+#[test]
+fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
+    let (mut objects, mut old) =
+        (cluster(&json!({})), operation("old", json!({"kind": "move"})).record.config_map("old"));
+    set(&mut old, "metadata.resourceVersion", "5");
+    objects.insert(CONFIG_MAPS, old);
+    let volumes =
+        Some(VolumeRestore { at: NOW, destination: "/b".into(), wait: SignedDuration::from_secs(1) });
+    let restored = Restored { revision: 5, volumes };
+    for write in restored.plan(&objects, NOW).0 {
+        match write.change {
+            Change::Put(object) => objects.insert(CONFIG_MAPS, object),
+            _ => drop(objects.0.remove(&write.key)),
+        }
+    }
+    objects
+        .0
+        .values_mut()
+        .filter(|one| one["kind"] == "ConfigMap")
+        .for_each(|one| set(one, "metadata.resourceVersion", "6"));
+    let all = Operation::all(&objects);
+    assert_eq!(
+        Vec::from_iter(all.iter().map(|one| (&*one.id, one.record.claims.len()))),
+        [("cluster5-1", 2)]
+    );
+    assert!(restored.plan(&objects, NOW).0.is_empty(), "a second start repeats nothing");
+
+    let next = |objects: &Listed, until: i64| {
+        let cluster = ClusterRestore { revision: 5, wait_until: Timestamp::constant(until, 0) };
+        let record = admit(objects, &json!({"kind": "restore", "cluster": cluster}), &[]).unwrap();
+        (
+            record.claims[0].to.clone().map_or(record.message, |to| to.node),
+            restored::dead_pods(objects, cluster).len(),
+        )
+    };
+    let lease = |name: &str| json!({"metadata": {"namespace": "kube-node-lease", "name": name, "resourceVersion": "6"}});
+    assert!(next(&objects, 101).0.starts_with("waiting for the node m"));
+    assert!(next(&objects, 100).0.starts_with("no node can take"));
+    objects.insert("leases.coordination.k8s.io", lease("n"));
+    assert_eq!(next(&objects, 100), ("n".to_owned(), 1));
+    objects.insert("leases.coordination.k8s.io", lease("m"));
+    assert_eq!(next(&objects, 101), ("m".to_owned(), 0));
+}
+
+/// Each digit is a backup at that second, and `+` says that the one before it was made together with the other volume.
+#[test]
+fn half_of_a_backup_is_not_restored() {
+    let backups = |(own, other): (&str, &str), text: &str| {
+        let snapshot = |word: &str| Snapshot {
+            id: word[..1].to_owned(),
+            time: Timestamp::constant(word[..1].parse().unwrap(), 0),
+            bytes: 0,
+            tags: Vec::from_iter(word.ends_with('+').then(|| format!("with={other}"))),
+        };
+        offers::Backups {
+            claim: own.to_owned(),
+            volume: own.to_owned(),
+            snapshots: text.split_whitespace().map(snapshot).collect(),
+        }
+    };
+    for (a, b, at, expected) in [
+        ("1+ 2+", "1+ 2+", 9, "22"),
+        ("1+ 2+", "1+ 2+", 1, "11"),
+        ("1+ 2+", "1+", 9, "11"),
+        ("1+ 5", "1+", 9, "51"),
+        ("2+", "", 9, "2"),
+        ("2", "3", 1, ""),
+    ] {
+        let picked =
+            offers::pick(&[backups(("a", "b"), a), backups(("b", "a"), b)], Some(Timestamp::constant(at, 0)));
+        assert_eq!(picked.into_values().map(|(id, _)| id).collect::<String>(), expected, "{a} | {b}");
+    }
+}
+
+#[test]
+fn claims_that_share_pods_form_a_group() {
+    let mut objects = Listed::default();
+    ["ab", "cb", "dx", "xe"]
+        .into_iter()
+        .for_each(|claims| objects.insert(PODS, fixtures::pod(claims, claims)));
+    let groups = pods::groups(&objects, SHOP, &["a", "b", "c", "d", "e"].map(str::to_owned));
+    assert_eq!(Vec::from_iter(groups.iter().map(|group| group.concat())), ["abc", "d", "e"]);
+}
+
+#[test]
+fn a_tenant_clones_only_its_own_claims_and_one_at_a_time() {
+    let step = |source: Value, storage: &str, others: &[Operation]| {
+        let spec = json!({"dataSourceRef": source, "resources": {"requests": {"storage": storage}}});
+        let claim = json!({"metadata": {"annotations": {SELECTED_NODE: "n"}}, "spec": spec});
+        let objects = cluster(&json!({"persistentvolumeclaims/new": claim}));
+        let admitted =
+            admit(&objects, &json!({"kind": "clone", "claims": [{"name": "new", "source": "pvc-b"}]}), &[])
+                .unwrap();
+        let step = automatic::clone(&objects, &objects.get(CLAIMS, SHOP, "new").unwrap(), others, true);
+        let source = if admitted.phase == Phase::Copying { &admitted.claims[0].source } else { "refused" };
+        format!("{source} {step:?}")
+    };
+    let of = |namespace: &str| json!({"kind": "PersistentVolumeClaim", "namespace": namespace, "name": "a"});
+    let other = |phase: &str| operation("y", json!({"kind": "clone", "phase": phase}));
+    for (found, expected) in [
+        (step(of(""), "1Gi", &[other("done")]), "pvc-a Request"),
+        (step(of("bank"), "1Gi", &[]), "refused Nothing"),
+        (step(of(""), "1Mi", &[]), "refused Warn"),
+        (step(of(""), "1Gi", &[other("copying")]), "pvc-a Note"),
+        (step(of(""), "1Gi", &vec![other("done"); 20]), "pvc-a Note"),
+    ] {
+        assert!(found.starts_with(expected), "{found}");
+    }
+}
+
+#[test]
+fn a_recovery_is_automatic_only_with_the_taint_the_parameter_and_all_backups() {
+    let last = json!({"time": NOW, "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 1, "bytes": 1});
+    let saved = json!({"metadata": {"annotations": {STATUS: json!({ "last": last }).to_string()}}});
+    let mut node = ready("Unknown");
+    node["spec"] = json!({"taints": [{"key": OUT_OF_SERVICE}]});
+    let class = format!("{CLASSES}/local");
+    let all = json!({"nodes/m": node, "persistentvolumes/pvc-a": saved, "persistentvolumes/pvc-b": saved});
+    for (path, change, expected) in [
+        ("nodes/n", json!({}), "Request"),
+        ("nodes/m", ready("Unknown"), "[]"),
+        ("nodes/m", json!({"spec": node["spec"]}), "[]"),
+        ("persistentvolumes/pvc-b", json!({}), "the claim b has no backup"),
+        (&class, json!({}), "Nothing"),
+    ] {
+        let mut changes = all.clone();
+        changes[class.as_str()] = json!({"parameters": {RECOVER: "true"}});
+        changes[path] = change;
+        let found = format!("{:?}", automatic::recover(&cluster(&changes), "m", &[]));
+        assert!(
+            found.contains(expected) && found.contains("Request") == (expected == "Request"),
+            "{path}: {found}"
+        );
+    }
+}
+
+#[test]
+fn a_lock_lasts_only_while_its_operation_stops_pods() {
+    let mut objects =
+        cluster(&json!({"persistentvolumes/pvc-a": {"metadata": {"annotations": {LOCK: "x"}}}}));
+    assert!(cleanup::release(&objects, "pvc-a").is_some());
+    for (phase, is_released) in [("stopping", false), ("failed", true), ("of a later version", false)] {
+        let mut object = Record::default().config_map("x");
+        object["data"]["record"] =
+            json!({"kind": "move", "namespace": SHOP, "claims": [], "phase": phase}).to_string().into();
+        objects.insert(CONFIG_MAPS, object);
+        assert_eq!(cleanup::release(&objects, "pvc-a").is_some(), is_released, "{phase}");
+    }
+}
+
+#[test]
+fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
+    let mut objects = cluster(&json!({}));
+    let ended = |copies: &[&str]| {
+        let leftover = |copy: &&str| json!({"node": "m", "place": {"volume": "pvc-a", "copy": copy}, "order": "discard"});
+        let leftovers = Vec::from_iter(copies.iter().map(leftover));
+        operation("x", json!({"kind": "move", "phase": "failed", "finished": NOW, "leftovers": leftovers}))
+    };
+    let next = |objects: &Listed, copies: &[&str], hours| {
+        let step =
+            cleanup::next(objects, &ended(copies), Duration::ZERO, NOW + SignedDuration::from_hours(hours));
+        matches!(step, Some(cleanup::Step::Commit(writes)) if matches!(writes[0].change, Change::Delete))
+    };
+    assert_eq!(
+        [next(&objects, &[], 23), next(&objects, &[], 24), next(&objects, &["c"], 9999)],
+        [false, true, false]
+    );
+    assert_eq!(cleanup::due(&objects, &ended(&["first", "c"]).record), ended(&["c"]).record.leftovers);
+    objects.insert(NODES, json!({"metadata": {"name": "m"}}));
+    assert_eq!(cleanup::due(&objects, &ended(&["c"]).record), []);
+}

@@ -1,0 +1,69 @@
+//! Finds the built-in volumes of claims and of nodes.
+
+use std::collections::BTreeMap;
+
+use api_objects::copies::Place;
+use api_objects::directories::{self, PROVISIONER};
+use api_objects::tree::{list_at, str_at};
+use json_tree::Value;
+
+use crate::operations::objects::{self, CLAIMS, CLASSES, Objects, VOLUMES};
+use crate::operations::record::Location;
+
+/// The names of the claims whose built-in volumes are on a host, or on any, by namespace. Ephemeral ones are left out.
+pub fn claims_on(objects: &dyn Objects, host: Option<&str>) -> BTreeMap<String, Vec<String>> {
+    let mut found = BTreeMap::<String, Vec<String>>::new();
+    for volume in objects.list(VOLUMES, "", host.unwrap_or(PROVISIONER)) {
+        let is_there =
+            Place::of(&volume).is_some() && host.is_none_or(|host| directories::hostname(&volume) == host);
+        let (namespace, name) =
+            (str_at(&volume, "spec.claimRef.namespace"), str_at(&volume, "spec.claimRef.name"));
+        let is_its = |claim: &Value| is_bound(claim, &volume) && !is_ephemeral(claim);
+        if is_there && objects.get(CLAIMS, namespace, name).as_ref().is_some_and(is_its) {
+            found.entry(namespace.to_owned()).or_default().push(name.to_owned());
+        }
+    }
+    found
+}
+
+/// Whether a claim is deleted together with a pod.
+pub(super) fn is_ephemeral(claim: &Value) -> bool {
+    list_at(claim, "metadata.ownerReferences").iter().any(|owner| owner["kind"] == "Pod")
+}
+
+/// The built-in volume that the claim with this name is bound to.
+pub(crate) fn bound(objects: &dyn Objects, namespace: &str, name: &str) -> Option<Value> {
+    let claim = objects.get(CLAIMS, namespace, name)?;
+    let volume = objects.get(VOLUMES, "", str_at(&claim, "spec.volumeName"))?;
+    (is_bound(&claim, &volume) && Place::of(&volume).is_some()).then_some(volume)
+}
+
+fn is_bound(claim: &Value, volume: &Value) -> bool {
+    directories::claim_uid(volume) == objects::uid(claim)
+        && str_at(claim, "spec.volumeName") == objects::name(volume)
+}
+
+/// Whether a volume names this copy.
+pub(super) fn names(volume: &Value, location: &Location) -> bool {
+    directories::hostname(volume) == location.host
+        && Place::of(volume).is_some_and(|place| place.copy == location.copy)
+}
+
+/// The class of a claim or of a volume.
+pub(super) fn class(objects: &dyn Objects, object: &Value) -> Option<Value> {
+    objects.get(CLASSES, "", str_at(object, "spec.storageClassName"))
+}
+
+/// The size that a claim asks for.
+pub(super) fn requested(claim: &Value) -> u64 {
+    let size = values::quantity::whole(str_at(claim, "spec.resources.requests.storage"));
+    size.and_then(|size| u64::try_from(size).ok()).unwrap_or(0)
+}
+
+/// A size for a message, rounded up.
+pub(super) fn size(bytes: u64) -> String {
+    match bytes.div_ceil(1 << 20) {
+        mebibytes @ 0..10_240 => format!("{mebibytes}Mi"),
+        mebibytes => format!("{}Gi", mebibytes.div_ceil(1 << 10)),
+    }
+}

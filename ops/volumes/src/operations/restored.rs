@@ -1,0 +1,154 @@
+//! What the first server of a restored cluster does once. `kontiki restore --cluster` runs without a server, and leaves a file.
+//!
+//! The operations in a backup are never resumed: they have gone on since, and what they would remove may be the newest data.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use api_objects::copies::OPERATION;
+use api_objects::tree::str_at;
+use command::failure::{Failure, Step as _};
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::environment::Environment as _;
+use super::executor::delete_pods;
+use super::live::Live;
+use super::objects::{self, CONFIG_MAPS, Objects, PODS, Write};
+use super::plan::nodes::Nodes;
+use super::plan::pods::{self, Deletion};
+use super::plan::volumes;
+use super::record::{ClusterRestore, Kind, NAMESPACE, OF_CLUSTER, Operation, Record};
+
+/// The file in the directory of the store.
+const FILE: &str = "restored.json";
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The content of the file.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Restored {
+    /// No object of the backup has a higher revision, and every later write has one.
+    pub revision: u64,
+    /// Set if the volumes are restored too.
+    pub volumes: Option<VolumeRestore>,
+}
+
+/// The request to restore the data of all volumes.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeRestore {
+    /// No later backup is restored.
+    pub at: Timestamp,
+    /// The directory or URL of the backups.
+    pub destination: PathBuf,
+    /// How long the server waits for the nodes after its start.
+    pub wait: SignedDuration,
+}
+
+impl Restored {
+    /// Writes the file into the directory of a new store.
+    pub fn leave(&self, server_dir: &Path) -> Result<(), Failure> {
+        let text = serde_json::to_string(self).step("cannot encode the request for the first start")?;
+        command::private_file::write_private(&server_dir.join(FILE), &text)
+    }
+
+    /// One transaction that replaces the operations of the backup with those for the volumes, and what these know about the
+    /// nodes. It is empty if an earlier start has committed it.
+    pub(super) fn plan(&self, objects: &dyn Objects, now: Timestamp) -> (Vec<Write>, Option<ClusterRestore>) {
+        let mut old = objects.list(CONFIG_MAPS, NAMESPACE, OPERATION);
+        old.retain(|one| {
+            objects::name(one).starts_with(OPERATION) && objects::revision(one) <= Some(self.revision)
+        });
+        let mut writes = Vec::from_iter(old.iter().map(|record| Write::delete(CONFIG_MAPS, record)));
+        let Some(VolumeRestore { at, destination, wait }) = &self.volumes else { return (writes, None) };
+        let mut begun = Operation::all(objects).into_iter().filter_map(|one| one.record.cluster);
+        if let Some(cluster) = begun.find(|cluster| cluster.revision == self.revision) {
+            return (writes, Some(cluster));
+        }
+        let cluster = Some(ClusterRestore {
+            revision: self.revision,
+            wait_until: now.checked_add(*wait).unwrap_or(now),
+        });
+        let mut number = 0;
+        for (namespace, claims) in volumes::claims_on(objects, None) {
+            for group in pods::groups(objects, &namespace, &claims) {
+                let (at, destination) = (Some(*at), Some(destination.clone()));
+                let record =
+                    Record { at, destination, cluster, ..Record::new(Kind::Restore, &namespace, group) };
+                number += 1;
+                writes.push(Write::put(
+                    CONFIG_MAPS,
+                    record.config_map(&format!("{OF_CLUSTER}{}-{number}", self.revision)),
+                ));
+            }
+        }
+        (writes, cluster)
+    }
+}
+
+/// Replaces the operations. This server must take no part in any before.
+pub(super) async fn begin(live: &Live, server_dir: &Path) -> Option<ClusterRestore> {
+    loop {
+        match try_begin(live, server_dir).await {
+            Ok(cluster) => return cluster,
+            Err(failure) => tracing::warn!(
+                failure = failure.summary(),
+                "cannot continue the restore of the cluster, retrying"
+            ),
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn try_begin(live: &Live, server_dir: &Path) -> Result<Option<ClusterRestore>, Failure> {
+    let what = format!("cannot read {}", server_dir.join(FILE).display());
+    let restored: Restored = match std::fs::read(server_dir.join(FILE)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        read => serde_json::from_slice(&read.step(&what)?).step(&what)?,
+    };
+    loop {
+        let (writes, cluster) = restored.plan(&live.context.current().await?, live.now());
+        if writes.is_empty() || live.commit(writes, None).await? {
+            return Ok(cluster);
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// Removes the pods of the nodes that have not come back in time, and then the file.
+pub(super) async fn finish(live: &Live, server_dir: &Path, cluster: Option<ClusterRestore>) {
+    if let Some(cluster) = cluster {
+        tokio::time::sleep(cluster.wait_until.duration_since(live.now()).try_into().unwrap_or_default())
+            .await;
+        let dead = dead_pods(&*live.objects(), cluster);
+        if let Err(failure) = delete_pods(live, dead).await {
+            tracing::warn!(failure = failure.summary(), "cannot remove the pods of the lost nodes");
+        }
+    }
+    match std::fs::remove_file(server_dir.join(FILE)) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            tracing::warn!(%error, "cannot remove {FILE}")
+        }
+        _ => {}
+    }
+}
+
+/// The pods on absent nodes that a controller replaces. A StatefulSet would wait for them forever.
+pub(super) fn dead_pods(objects: &dyn Objects, cluster: ClusterRestore) -> Vec<Deletion> {
+    let nodes = Nodes { objects, cluster: Some(cluster) };
+    let absent = Vec::from_iter(nodes.all().into_iter().filter(|node| !nodes.has_reported(node.name())));
+    let is_dead = |pod: &&json_tree::Value| {
+        let is_of_daemon = api_objects::tree::list_at(pod, "metadata.ownerReferences")
+            .iter()
+            .any(|one| one["kind"] == "DaemonSet");
+        pods::has_controller(pod)
+            && !is_of_daemon
+            && absent.iter().any(|node| node.name() == str_at(pod, "spec.nodeName"))
+    };
+    objects
+        .list(PODS, "", "nodeName")
+        .iter()
+        .filter(is_dead)
+        .filter_map(|pod| pods::deletion(pod, true))
+        .collect()
+}

@@ -1,0 +1,198 @@
+//! Gives the orders of one attempt to the nodes, and pipes the data from one node to another. It writes nothing to the store.
+
+use std::path::Path;
+
+use api_objects::copies::Place;
+use command::failure::{Code, Failure};
+use futures::future::{try_join, try_join_all};
+use tokio::sync::watch;
+use volume_data::frames::Frame;
+use volume_data::orders::{Message, Order, Outcome, Progress, Stillness};
+
+use super::environment::Environment;
+use super::plan::attempt::{Orders, Stage};
+use super::record::{Claim, Kind, Record};
+use crate::backups::Source;
+use crate::nodes::Receiver;
+
+/// The orders of an attempt.
+pub(super) struct Transfer<'a> {
+    environment: &'a dyn Environment,
+    record: &'a Record,
+    /// The executor reads it, and changes `Filled` to `Draining`.
+    orders: &'a watch::Sender<Orders>,
+    /// The number of nodes that wait for the pods to stop.
+    holding: watch::Sender<usize>,
+}
+
+/// Executes an order that has no data.
+pub(super) async fn execute(
+    environment: &dyn Environment,
+    node: &str,
+    order: Order,
+) -> Result<Outcome, Failure> {
+    let (_sender, receiver) = environment.open(node, order).await?;
+    outcome(receiver).await
+}
+
+async fn outcome(mut receiver: Receiver) -> Result<Outcome, Failure> {
+    loop {
+        if let Frame::Control(Message::Done(outcome)) = receiver.next().await? {
+            return Ok(outcome);
+        }
+    }
+}
+
+impl<'a> Transfer<'a> {
+    pub(super) fn new(
+        environment: &'a dyn Environment,
+        record: &'a Record,
+        orders: &'a watch::Sender<Orders>,
+    ) -> Self {
+        orders.send_modify(|orders| orders.progress = vec![Progress::default(); record.claims.len()]);
+        Self { environment, record, orders, holding: watch::Sender::new(0) }
+    }
+
+    /// Ends in the stage `Complete` or `Failed`. Dropping the future cancels all orders.
+    pub(super) async fn run(&self) {
+        let result = match self.record.kind {
+            Kind::Backup => self.back_up().await,
+            Kind::Move => self.pipe_all().await,
+            Kind::Clone | Kind::Restore | Kind::Recover => self.fill_all().await,
+        };
+        self.enter(result.map_or_else(Stage::Failed, Stage::Complete));
+    }
+
+    async fn back_up(&self) -> Result<Outcome, Failure> {
+        let volumes = self.record.claims.iter().map(|claim| claim.volume.clone()).collect();
+        self.environment.back_up(volumes, self.destination()?, &|progress| self.report(0, progress)).await
+    }
+
+    /// The last pass of a move runs after the pods have stopped.
+    async fn pipe_all(&self) -> Result<Outcome, Failure> {
+        let claims = self.record.claims.iter().enumerate();
+        let pipes = try_join_all(claims.map(|(index, claim)| self.pipe(index, claim, Stillness::Stopped)));
+        let stopping = async {
+            drop(self.holding.subscribe().wait_for(|count| *count == self.record.claims.len()).await);
+            self.drain().await
+        };
+        Ok(merged(try_join(pipes, stopping).await?.0))
+    }
+
+    /// The copies are complete before the pods stop. One after another, they need one worker on a node.
+    async fn fill_all(&self) -> Result<Outcome, Failure> {
+        let mut outcomes = Vec::new();
+        for (index, claim) in self.record.claims.iter().enumerate() {
+            outcomes.push(match self.record.kind {
+                Kind::Clone => self.pipe(index, claim, Stillness::Paused).await?,
+                _ => self.restore(index, claim).await?,
+            });
+        }
+        self.drain().await?;
+        Ok(merged(outcomes))
+    }
+
+    async fn restore(&self, index: usize, claim: &Claim) -> Result<Outcome, Failure> {
+        let destination = self.destination()?.to_owned();
+        let source = Source { destination, volume: claim.source.clone(), snapshot: claim.snapshot.clone() };
+        let to = claim.target().ok_or_else(incomplete)?;
+        self.environment.restore(&source, to, &|progress| self.report(index, progress)).await
+    }
+
+    /// Waits for the lock, and then until no pod has an old copy.
+    async fn drain(&self) -> Result<(), Failure> {
+        self.enter(Stage::Filled);
+        self.reach(|stage| matches!(stage, Stage::Draining)).await;
+        for claim in &self.record.claims {
+            if let Some(from) = claim.reachable() {
+                execute(self.environment, &from.node, Order::AwaitIdle(claim.place(from))).await?;
+            }
+        }
+        self.enter(Stage::Finishing);
+        Ok(())
+    }
+
+    async fn pipe(&self, index: usize, claim: &Claim, stillness: Stillness) -> Result<Outcome, Failure> {
+        let (volume, from) = match &claim.original {
+            Some(original) => (&claim.source, original),
+            None => (&claim.volume, claim.from.as_ref().ok_or_else(incomplete)?),
+        };
+        let (place, (node, target)) = (
+            Place { volume: volume.clone(), copy: from.copy.clone() },
+            claim.target().ok_or_else(incomplete)?,
+        );
+        let (to_target, of_target) = self.environment.open(node, Order::Receive(target)).await?;
+        let (to_source, mut of_source) =
+            self.environment.open(&from.node, Order::Send { place, stillness }).await?;
+        let (mut is_holding, mut is_held) = (false, stillness == Stillness::Paused);
+        let forwarding = async {
+            loop {
+                let frame = tokio::select! {
+                    biased;
+                    () = self.reach(|stage| matches!(stage, Stage::Finishing)), if is_holding && !is_held => {
+                        // After a failed send, the receiver of that stream has the reason.
+                        drop(to_source.send(Frame::Control(Message::Held)).await);
+                        is_held = true;
+                        continue;
+                    }
+                    frame = of_source.next() => frame?,
+                };
+                match frame {
+                    Frame::Data(_) => drop(to_target.send(frame).await),
+                    Frame::Control(Message::Progress(progress)) => self.report(index, progress),
+                    Frame::Control(Message::Hold) if !is_holding => {
+                        is_holding = true;
+                        self.holding.send_modify(|count| *count += 1);
+                    }
+                    Frame::Control(Message::Done(outcome)) if is_held => return Ok(outcome),
+                    Frame::Control(Message::Done(_)) => {
+                        let what =
+                            format!("the node {} has ended the copy before its pods were stopped", from.node);
+                        return Err(Failure::new(Code::Other, what));
+                    }
+                    Frame::Control(_) => {}
+                }
+            }
+        };
+        let (received, sent) = try_join(outcome(of_target), forwarding).await?;
+        Ok(merged(vec![sent, received]))
+    }
+
+    async fn reach(&self, is_reached: fn(&Stage) -> bool) {
+        drop(self.orders.subscribe().wait_for(|orders| is_reached(&orders.stage)).await);
+    }
+
+    fn enter(&self, stage: Stage) {
+        self.orders.send_modify(|orders| orders.stage = stage);
+    }
+
+    /// The executor looks at the progress by itself, so nothing is woken.
+    fn report(&self, index: usize, progress: Progress) {
+        self.orders.send_if_modified(|orders| {
+            // A node that waits repeats an empty progress.
+            orders
+                .progress
+                .get_mut(index)
+                .filter(|_| progress != Progress::default())
+                .into_iter()
+                .for_each(|own| *own = progress);
+            false
+        });
+    }
+
+    fn destination(&self) -> Result<&Path, Failure> {
+        self.record.destination.as_deref().ok_or_else(incomplete)
+    }
+}
+
+fn merged(mut outcomes: Vec<Outcome>) -> Outcome {
+    Outcome {
+        warnings: outcomes.iter_mut().flat_map(|one| one.warnings.drain(..)).collect(),
+        ..Outcome::default()
+    }
+}
+
+fn incomplete() -> Failure {
+    Failure::new(Code::Usage, "the record of the operation is incomplete")
+        .fix("use the commands to create operations")
+}

@@ -1,0 +1,168 @@
+//! `kontiki volume`. A command writes a record for each group of claims, and follows it; the servers decide and do the rest.
+
+mod ended;
+mod list;
+mod session;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use api_objects::provisioning::hostname;
+use api_objects::tree::str_at;
+use clap::{ArgGroup, Args, Subcommand};
+use command::failure::{Code, Failure};
+use command::process::run;
+use command::progress::Progress;
+pub(super) use ended::Ended;
+use json_tree::{Value, json};
+use kontiki_volumes::operations::claims_on;
+use kontiki_volumes::operations::objects::{CLAIMS, NODES, Objects as _, VOLUMES};
+use kontiki_volumes::operations::record::{Kind, Record};
+pub(super) use session::Session;
+
+use super::member::{Connection, Output};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Volume {
+    /// List the claims with their size, use, node and last backup.
+    List(list::List),
+    /// Move volumes to another node: copy them while their pods run, stop the pods, copy the rest, and start the pods again.
+    #[command(group(ArgGroup::new("what").required(true).args(["claims", "from_node"])))]
+    Move {
+        /// The claims. The other volumes of their pods move with them.
+        #[arg(value_name = "CLAIM")]
+        claims: Vec<String>,
+        /// The namespace of the claims.
+        #[arg(short, long, default_value = "default", conflicts_with = "from_node")]
+        namespace: String,
+        /// Move all volumes of this node.
+        #[arg(long, value_name = "NODE")]
+        from_node: Option<String>,
+        #[command(flatten)]
+        request: Request,
+    },
+    /// Start the volumes of a lost node on other nodes, from their latest backups. What was written since then is lost.
+    Recover {
+        /// The lost node.
+        #[arg(long, value_name = "NODE")]
+        from_node: String,
+        #[command(flatten)]
+        request: Request,
+    },
+    /// Cancel operations. Their volumes keep the old data, and their pods start again.
+    Cancel {
+        /// The id of an operation, or the part before its dash for all operations of one command.
+        id: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Wait for operations, and show their results.
+    Wait {
+        /// As for cancel; by default all unfinished operations, and those of a restored cluster.
+        id: Option<String>,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Request {
+    /// The new node; by default the one with the most room on which the pods may run.
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// Only show what would happen.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print the ids of the operations, and do not wait for their end.
+    #[arg(long, conflicts_with = "dry_run")]
+    no_wait: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Common {
+    #[command(flatten)]
+    connection: Connection,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+impl Volume {
+    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+        match self {
+            Self::List(list) => list.run(),
+            Self::Move { claims, namespace, from_node, request } => {
+                let claims =
+                    claims.iter().map(|claim| claim.strip_prefix("pvc/").unwrap_or(claim).to_owned());
+                let named = BTreeMap::from([(namespace, claims.collect())]);
+                run(request.execute(Kind::Move, (from_node, named), progress))
+            }
+            Self::Recover { from_node, request } => {
+                run(request.execute(Kind::Recover, (Some(from_node), BTreeMap::new()), progress))
+            }
+            Self::Cancel { id, common } => run(async {
+                let ended = Session::new(&common.connection, progress)?.cancel(&id).await?;
+                common.print(&ended).and(ended.result_of_cancel())
+            }),
+            Self::Wait { id, common } => run(async {
+                let ended = Session::new(&common.connection, progress)?.wait(id.as_deref()).await?;
+                common.print(&ended).and(ended.result())
+            }),
+        }
+    }
+}
+
+/// Backs up volumes to a destination of the server with this id.
+pub(super) async fn back_up(
+    connection: &Connection,
+    volumes: &[Value],
+    destination: &Path,
+    server: &str,
+    progress: &Progress,
+) -> Result<Ended, Failure> {
+    let (session, mut claims) = (Session::new(connection, progress)?, BTreeMap::<String, Vec<String>>::new());
+    for volume in volumes {
+        let (namespace, name) =
+            (str_at(volume, "spec.claimRef.namespace"), str_at(volume, "spec.claimRef.name"));
+        claims.entry(namespace.to_owned()).or_default().push(name.to_owned());
+    }
+    let (destination, server) = (Some(destination.to_owned()), server.to_owned());
+    let request = Record { kind: Kind::Backup, destination, server, ..Record::default() };
+    let created = session.create(session.grouped(&request, claims).await?).await?;
+    session.follow(&created).await
+}
+
+impl Request {
+    /// Acts on all claims of a node, or else on the named ones.
+    async fn execute(
+        &self,
+        kind: Kind,
+        (node, mut claims): (Option<String>, BTreeMap<String, Vec<String>>),
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let session = Session::begin(&self.common.connection, progress).await?;
+        if let Some(name) = &node {
+            let objects = session.read(&[NODES, VOLUMES, CLAIMS], "").await?;
+            let object = objects.get(NODES, "", name);
+            claims = claims_on(&objects, Some(object.as_ref().map_or(name.as_str(), hostname)));
+            if object.is_none() && claims.is_empty() {
+                return Err(Failure::new(Code::NotFound, format!("no such node: {name}"))
+                    .fix("see `kontiki volume list -A`"));
+            }
+        }
+        let (to, lost) = (self.to.clone(), node.filter(|_| kind == Kind::Recover));
+        let request = Record { kind, to, lost, is_dry_run: self.dry_run, ..Record::default() };
+        let created = session.create(session.grouped(&request, claims).await?).await?;
+        let ended = if self.no_wait { Ended::of(created) } else { session.follow(&created).await? };
+        self.common.print(&ended).and(ended.result())
+    }
+}
+
+impl Common {
+    fn print(&self, ended: &Ended) -> Result<(), Failure> {
+        let text = Some(ended.text()).filter(|text| !text.is_empty());
+        self.output.print(&json!({"operations": ended.json()}), text.as_deref().unwrap_or("nothing to do"))
+    }
+}

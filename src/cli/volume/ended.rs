@@ -1,0 +1,192 @@
+//! Describes operations: their progress in one line, their results, and the exit code.
+
+use command::failure::{Code, Failure};
+use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
+use kontiki_volumes::operations::record::{Claim, Kind, Operation, Phase, Record};
+
+use crate::cli::table::{safe, size};
+
+/// The operations of one command.
+pub(in crate::cli) struct Ended {
+    operations: Vec<Operation>,
+    /// The claims that were asked for, but have no built-in volume.
+    pub(super) foreign: Vec<String>,
+}
+
+impl Ended {
+    pub(super) fn of(operations: Vec<Operation>) -> Self {
+        Self { operations, foreign: Vec::new() }
+    }
+
+    /// The records with their ids. A saved pod is only named.
+    pub(in crate::cli) fn json(&self) -> Value {
+        let shown = |Operation { id, record, .. }: &Operation| {
+            let pods = record.pods.iter().map(|pod| pod["metadata"]["name"].clone()).collect();
+            let mut shown = json!(Record { pods, offers: Default::default(), ..record.clone() });
+            shown["id"] = id.as_str().into();
+            shown
+        };
+        self.operations.iter().map(shown).collect()
+    }
+
+    /// A line for each claim and each warning. Names and warnings contain what users wrote.
+    pub(in crate::cli) fn text(&self) -> String {
+        let own = self.operations.iter().flat_map(|operation| lines(operation, Timestamp::now()));
+        let foreign =
+            self.foreign.iter().map(|claim| format!("! {claim} has no built-in volume, and stays untouched"));
+        own.chain(foreign).map(|line| safe(&line)).collect::<Vec<_>>().join("\n")
+    }
+
+    /// The first failure, or else whether a claim was left out.
+    pub(in crate::cli) fn result(&self) -> Result<(), Failure> {
+        if let Some(failure) = self.operations.iter().find_map(|one| one.record.failure.clone()) {
+            return Err(failure);
+        }
+        if let Some(cancelled) = self.operations.iter().find(|one| one.record.phase == Phase::Cancelled) {
+            return Err(Failure::new(
+                Code::Conflict,
+                format!("the operation {} was cancelled", cancelled.id),
+            ));
+        }
+        match self.foreign.len() + self.operations.iter().map(|one| one.record.skipped.len()).sum::<usize>() {
+            0 => Ok(()),
+            count => Err(Failure::new(Code::Degraded, "the result is incomplete")
+                .why(if count == 1 {
+                    "1 claim has no backup".to_owned()
+                } else {
+                    format!("{count} claims have no backup")
+                })
+                .fix("see which backups exist: kontiki backup list --volumes DIR")),
+        }
+    }
+
+    pub(super) fn result_of_cancel(&self) -> Result<(), Failure> {
+        match self.operations.iter().find(|one| one.record.phase == Phase::Done) {
+            Some(done) => {
+                Err(Failure::new(Code::Conflict, format!("cannot cancel the operation {}", done.id))
+                    .why("it is done"))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// How far some operations are.
+pub(super) fn state(operations: &[Operation]) -> String {
+    let ended = operations.iter().filter(|one| one.record.phase.is_finished()).count();
+    let rank = |one: &&Operation| (one.record.phase.is_finished(), one.record.phase == Phase::Pending);
+    let Some(Operation { id, record, .. }) = operations.iter().min_by_key(rank) else { return String::new() };
+    let (bytes, total) = (size(&record.progress.bytes.into()), size(&record.progress.total.into()));
+    let doing = match record.phase {
+        Phase::Pending if record.message.is_empty() => "waiting".to_owned(),
+        Phase::Pending => record.message.clone(),
+        Phase::Copying if record.progress.total == 0 => format!("copying, {bytes}"),
+        Phase::Copying => format!("copying, {bytes} of {total}"),
+        Phase::Stopping => "stopping the pods".to_owned(),
+        Phase::Starting => "starting the pods".to_owned(),
+        _ if operations.len() > 1 => return format!("{ended} operations have ended"),
+        Phase::Done => "done".to_owned(),
+        Phase::Failed => "failed".to_owned(),
+        Phase::Cancelled => "cancelled".to_owned(),
+    };
+    let count = if operations.len() > 1 {
+        format!(" ({ended} of {} ended)", operations.len())
+    } else {
+        String::new()
+    };
+    format!("operation {id}{count}: {doing}")
+}
+
+fn lines(Operation { id, record, .. }: &Operation, now: Timestamp) -> Vec<String> {
+    let label = |name: &str| format!("{}/{name}", record.namespace);
+    let all = Vec::from_iter(record.claims.iter().map(|claim| label(&claim.name))).join(", ");
+    let mut lines = match record.phase {
+        Phase::Done => record.claims.iter().map(|claim| done(record, claim, now)).collect(),
+        Phase::Failed => vec![format!("! {all}: nothing was changed: {}", record.message)],
+        Phase::Cancelled => vec![format!("{all}: cancelled, nothing was changed")],
+        _ => vec![format!("{all}: follow it with `kontiki volume wait {id}`")],
+    };
+    let until = record.at.map(|at| format!(" at or before {at:.0}")).unwrap_or_default();
+    let stays = if record.kind == Kind::Recover { "stays on the lost node" } else { "stays untouched" };
+    lines.extend(
+        record.skipped.iter().map(|name| format!("! {} has no backup{until}, and {stays}", label(name))),
+    );
+    lines.extend(record.pods.iter().map(|pod| {
+        format!(
+            "! the pod {} is not back yet; the servers will create it",
+            label(pod["metadata"]["name"].as_str().unwrap_or(""))
+        )
+    }));
+    lines.extend(record.warnings.iter().map(|warning| format!("! {warning}")));
+    lines
+}
+
+fn done(record: &Record, claim: &Claim, now: Timestamp) -> String {
+    let [from, to] =
+        [&claim.from, &claim.to].map(|location| location.as_ref().map_or("", |location| &location.node));
+    let time = claim.time.unwrap_or(now);
+    let age = SignedDuration::from_secs(now.duration_since(time).as_secs().max(0));
+    let is = if record.is_dry_run { "would be" } else { "is" };
+    let what = match record.kind {
+        Kind::Move if from == to => format!("converted on {to}"),
+        Kind::Move => format!("moved from {from} to {to}"),
+        Kind::Clone => format!("cloned to {to}"),
+        Kind::Backup => format!("backed up as of {time:.0}"),
+        Kind::Restore | Kind::Recover => {
+            let node = if to.is_empty() { String::new() } else { format!(" on {to}") };
+            let kept = if claim.is_lost {
+                format!("; its copy on {from} is kept and never served")
+            } else {
+                String::new()
+            };
+            format!("restored{node} with its data of {time:.0} ({age:#} ago){kept}")
+        }
+    };
+    format!("{}/{} {is} {what}", record.namespace, claim.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks the text and the exit code for a record of the claim `a/data`.
+    #[track_caller]
+    fn check(mut record: Value, text: &str, code: u8) {
+        record["namespace"] = "a".into();
+        let claim = json!({
+            "name": "data", "from": {"node": "n", "host": "n"}, "to": {"node": "m", "host": "m"},
+            "time": "1970-01-01T00:00:30Z", "isLost": record["kind"] == "recover",
+        });
+        record["claims"] = json!([claim]);
+        let record: Record = json_tree::from_value(record).expect("a record");
+        let operation = Operation::of(record.config_map("x")).expect("an operation");
+        assert_eq!(lines(&operation, Timestamp::constant(120, 0)).join("\n"), text);
+        assert_eq!(Ended::of(vec![operation]).result().err().map_or(0, |failure| failure.code()), code);
+    }
+
+    #[test]
+    fn the_result_names_each_claim_and_the_time_of_its_data() {
+        let restored = "restored on m with its data of 1970-01-01T00:00:30Z (1m 30s ago)";
+        check(json!({"kind": "move", "phase": "done"}), "a/data is moved from n to m", 0);
+        check(json!({"kind": "move", "phase": "cancelled"}), "a/data: cancelled, nothing was changed", 7);
+        check(
+            json!({"kind": "restore", "phase": "done", "isDryRun": true}),
+            &format!("a/data would be {restored}"),
+            0,
+        );
+        check(
+            json!({"kind": "recover", "phase": "done", "skipped": ["cache"]}),
+            &format!(
+                "a/data is {restored}; its copy on n is kept and never served\n! a/cache has no backup, and stays on the lost node"
+            ),
+            3,
+        );
+        let failure = json!(Failure::new(Code::Unavailable, "cut"));
+        check(
+            json!({"kind": "move", "phase": "failed", "message": "cut", "failure": failure}),
+            "! a/data: nothing was changed: cut",
+            9,
+        );
+    }
+}

@@ -1,0 +1,332 @@
+//! Creates the records of operations, and follows them through the loss of a server.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use api_objects::copies::{OPERATION, Space};
+use api_objects::provisioning::FILLED_BY;
+use api_objects::tree::{remove, str_at};
+use command::failure::{Code, Failure};
+use command::process::signals;
+use command::progress::Progress;
+use json_tree::{Value, json};
+use kontiki_backup::selection::RestoredClaim;
+use kontiki_volumes::operations::groups;
+use kontiki_volumes::operations::objects::{CLAIMS, Listed, NODES, Objects as _, PODS};
+use kontiki_volumes::operations::record::{
+    CANCEL, Kind, LABEL, NAMESPACE, OF_CLUSTER, Operation, Phase, Record,
+};
+use raft_store::Seams;
+use runtime::client::ResponseFuture;
+use runtime::{Client, DeleteOptions, PatchKind, Resource, failure};
+use tokio::time::{sleep, timeout};
+
+use super::ended::{Ended, state};
+use crate::cli::member::Connection;
+
+const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+const CLAIM: Resource = Resource::namespaced("", "v1", CLAIMS, "PersistentVolumeClaim");
+const POLL_EVERY: Duration = Duration::from_millis(500);
+/// The time for one request.
+const ANSWER_MAX: Duration = Duration::from_secs(15);
+/// How long requests are repeated before the first record exists, and afterwards.
+const PATIENCE: [Duration; 2] = [Duration::from_secs(10), Duration::from_mins(2)];
+/// How long `wait` looks for an operation. A restored server creates them while it starts.
+const FIRST_WAIT: Duration = Duration::from_secs(2);
+
+/// The connection of one command.
+pub(in crate::cli) struct Session<'a> {
+    client: Client,
+    connection: &'a Connection,
+    progress: &'a Progress,
+    /// The beginning of the ids that it creates.
+    id: String,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(connection: &'a Connection, progress: &'a Progress) -> Result<Self, Failure> {
+        let id = format!("{:08x}", Seams::system().random.next() >> 32);
+        Ok(Self { client: connection.client()?, connection, progress, id })
+    }
+
+    /// Refuses a cluster of an earlier version, which would never answer a record.
+    pub(in crate::cli) async fn begin(
+        connection: &'a Connection,
+        progress: &'a Progress,
+    ) -> Result<Self, Failure> {
+        let session = Self::new(connection, progress)?;
+        if session.read(&[NODES], "").await?.list(NODES, "", "").iter().all(|node| Space::of(node).is_none())
+        {
+            return Err(Failure::new(Code::Skew, "no node of the cluster can copy volumes")
+                .fix("upgrade the servers and the agents, or add a node"));
+        }
+        Ok(session)
+    }
+
+    /// Lists resources of the core group, in one namespace or in all.
+    pub(super) async fn read(&self, resources: &[&str], namespace: &str) -> Result<Listed, Failure> {
+        let mut listed = Listed::default();
+        for resource in resources {
+            let within = if namespace.is_empty() {
+                String::new()
+            } else {
+                format!("namespaces/{}/", values::percent::component(namespace))
+            };
+            let path = format!("/api/v1/{within}{resource}");
+            let reading = || -> ResponseFuture<'_, Value> { Box::pin(self.client.get_path(&path)) };
+            let mut list = ask(&format!("cannot list the {resource}"), PATIENCE[0], &reading).await?;
+            list["items"]
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .for_each(|item| listed.insert(resource, item.take()));
+        }
+        Ok(listed)
+    }
+
+    /// The request for each group of claims that share pods. The claims are by namespace.
+    pub(super) async fn grouped(
+        &self,
+        request: &Record,
+        claims: BTreeMap<String, Vec<String>>,
+    ) -> Result<Vec<Record>, Failure> {
+        let mut records = Vec::new();
+        for (namespace, claims) in claims {
+            let pods =
+                if claims.len() > 1 { self.read(&[PODS], &namespace).await? } else { Listed::default() };
+            for group in groups(&pods, &namespace, &claims) {
+                let Record { namespace, claims, .. } = Record::new(request.kind, &namespace, group);
+                records.push(Record { namespace, claims, ..request.clone() });
+            }
+        }
+        Ok(records)
+    }
+
+    /// Gives claims the data that their volumes had, or one claim's data to a new claim.
+    pub(in crate::cli) async fn restore(
+        &self,
+        request: Record,
+        claims: &[RestoredClaim],
+        into: Option<&str>,
+    ) -> Result<Ended, Failure> {
+        let namespace = request.namespace.as_str();
+        let sources = BTreeMap::from_iter(
+            claims
+                .iter()
+                .filter_map(|claim| Some((into.unwrap_or(&claim.name).to_owned(), claim.volume.clone()?))),
+        );
+        let names = BTreeMap::from([(namespace.to_owned(), sources.keys().cloned().collect())]);
+        let mut records = self.grouped(&request, names).await?;
+        for claim in records.iter_mut().flat_map(|record| &mut record.claims) {
+            claim.source.clone_from(&sources[&claim.name]);
+        }
+        let new = match into.zip(claims.first()).filter(|_| !request.is_dry_run && !records.is_empty()) {
+            Some((name, model)) => Some((name, self.create_claim(namespace, name, model).await?)),
+            None => None,
+        };
+        let mut ended = self.follow(&self.create(records).await?).await?;
+        ended.foreign.extend(
+            claims
+                .iter()
+                .filter(|claim| claim.volume.is_none())
+                .map(|claim| format!("{namespace}/{}", claim.name)),
+        );
+        if let Some((name, uid)) = new.filter(|_| ended.result().is_err()) {
+            let deleting = || self.client.delete(&CLAIM, namespace, name, &DeleteOptions::of(&uid));
+            if let Err(failure) = ask("cannot delete the empty claim", PATIENCE[0], &deleting).await {
+                tracing::warn!(claim = name, "{}", failure.summary());
+            }
+        }
+        Ok(ended)
+    }
+
+    /// Creates a claim that waits for the operation, and returns its uid.
+    async fn create_claim(
+        &self,
+        namespace: &str,
+        name: &str,
+        model: &RestoredClaim,
+    ) -> Result<String, Failure> {
+        let metadata = json!({"name": name, "annotations": {FILLED_BY: self.id}});
+        let mut claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": model.spec});
+        for path in ["spec.volumeName", "spec.dataSource", "spec.dataSourceRef", "spec.selector"] {
+            remove(&mut claim, path);
+        }
+        let creating = || self.client.create_whole(&CLAIM, (namespace, "", ""), &claim);
+        let created =
+            ask(&format!("cannot create the claim {namespace}/{name}"), Duration::ZERO, &creating).await?;
+        Ok(str_at(&created, "metadata.uid").to_owned())
+    }
+
+    pub(super) async fn create(&self, records: Vec<Record>) -> Result<Vec<Operation>, Failure> {
+        let mut created = Vec::new();
+        for (record, number) in records.iter().zip(1..) {
+            let id = if records.len() == 1 { self.id.clone() } else { format!("{}-{number}", self.id) };
+            if record.destination.as_ref().is_some_and(|destination| destination.to_str().is_none()) {
+                return Err(Failure::new(Code::Usage, "the name of the directory is not UTF-8"));
+            }
+            let object = record.config_map(&id);
+            let creating = || -> ResponseFuture<'_, ()> {
+                Box::pin(async {
+                    match self.client.create(&CONFIG_MAPS, (NAMESPACE, "", ""), &object).await {
+                        // The answer to an earlier request was lost.
+                        Err(error) if !failure::is_already_exists(&error) => Err(error),
+                        _ => Ok(()),
+                    }
+                })
+            };
+            let asked =
+                ask("cannot request the operation", PATIENCE[usize::from(number > 1)], &creating).await;
+            asked.map_err(|failure| if number > 1 { failure.fix(self.advice(&self.id)) } else { failure })?;
+            created.extend(Operation::of(object));
+        }
+        Ok(created)
+    }
+
+    pub(super) async fn cancel(&self, id: &str) -> Result<Ended, Failure> {
+        let (operations, patch) = (self.named(id).await?, json!({"data": {CANCEL: "true"}}));
+        for operation in operations.iter().filter(|one| !one.record.phase.is_finished()) {
+            let name = format!("{OPERATION}{}", operation.id);
+            let patching =
+                || self.client.patch(&CONFIG_MAPS, (NAMESPACE, &name, ""), PatchKind::Merge, &patch);
+            ask(&format!("cannot cancel the operation {}", operation.id), PATIENCE[0], &patching).await?;
+        }
+        self.follow(&operations).await
+    }
+
+    pub(super) async fn wait(&self, id: Option<&str>) -> Result<Ended, Failure> {
+        if let Some(id) = id {
+            return self.follow(&self.named(id).await?).await;
+        }
+        let began = Instant::now();
+        loop {
+            let mut operations = self.operations(PATIENCE[1]).await?;
+            operations.retain(|one| !one.record.phase.is_finished() || one.id.starts_with(OF_CLUSTER));
+            if !operations.is_empty() || began.elapsed() >= FIRST_WAIT {
+                return self.follow(&operations).await;
+            }
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Shows the progress until all have ended. A signal ends only the command.
+    pub(super) async fn follow(&self, operations: &[Operation]) -> Result<Ended, Failure> {
+        let Some(first) = operations.first() else { return Ok(Ended::of(Vec::new())) };
+        let id = if operations.len() == 1 {
+            &first.id
+        } else {
+            first.id.rsplit_once('-').map_or(&*first.id, |(id, _)| id)
+        };
+        let (mut step, mut latest) = (self.progress.step(&state(operations)), operations.to_vec());
+        let following = async {
+            while !latest.iter().all(|one| one.record.phase.is_finished()) {
+                sleep(POLL_EVERY).await;
+                self.refresh(&mut latest).await.map_err(|failure| failure.fix(self.advice(id)))?;
+                step.update(&state(&latest));
+            }
+            Ok(())
+        };
+        let interrupted = Failure::new(Code::Interrupted, "the operation keeps running").fix(self.advice(id));
+        let result = tokio::select! {
+            result = following => result,
+            _ = signals()? => Err(interrupted),
+        };
+        match result.is_ok() && latest.iter().all(|one| one.record.phase != Phase::Failed) {
+            true => step.done(&state(&latest)),
+            false => step.failed(),
+        }
+        result?;
+        // No user looks these up later. A server removes them if this fails.
+        let is_spent = |one: &&Operation| one.record.is_dry_run || one.record.kind == Kind::Backup;
+        for operation in latest.iter().filter(is_spent).filter(|one| one.id.starts_with(&self.id)) {
+            let name = format!("{OPERATION}{}", operation.id);
+            drop(
+                timeout(
+                    ANSWER_MAX,
+                    self.client.delete(&CONFIG_MAPS, NAMESPACE, &name, &DeleteOptions::default()),
+                )
+                .await,
+            );
+        }
+        Ok(Ended::of(latest))
+    }
+
+    async fn refresh(&self, operations: &mut [Operation]) -> Result<(), Failure> {
+        let mut all = BTreeMap::from_iter(
+            self.operations(PATIENCE[1]).await?.into_iter().map(|one| (one.id.clone(), one)),
+        );
+        for operation in operations.iter_mut().filter(|one| !one.record.phase.is_finished()) {
+            let gone = || {
+                Failure::new(
+                    Code::NotFound,
+                    format!("the record of the operation {} was deleted", operation.id),
+                )
+            };
+            *operation = all.remove(&operation.id).ok_or_else(gone)?;
+        }
+        Ok(())
+    }
+
+    async fn named(&self, id: &str) -> Result<Vec<Operation>, Failure> {
+        let (mut all, id) = (self.operations(PATIENCE[0]).await?, id.strip_prefix(OPERATION).unwrap_or(id));
+        all.retain(|one| one.id == id || one.id.rsplit_once('-').is_some_and(|(command, _)| command == id));
+        if all.is_empty() {
+            return Err(Failure::new(Code::NotFound, format!("no such operation: {id}"))
+                .fix("see `kontiki volume list -A`"));
+        }
+        Ok(all)
+    }
+
+    async fn operations(&self, patience: Duration) -> Result<Vec<Operation>, Failure> {
+        let listing = || -> ResponseFuture<'_, Vec<Value>> {
+            Box::pin(async {
+                Ok(self.client.list(&CONFIG_MAPS, NAMESPACE, &[("labelSelector", LABEL)]).await?.items)
+            })
+        };
+        Ok(ask("cannot read the operations", patience, &listing)
+            .await?
+            .into_iter()
+            .filter_map(Operation::of)
+            .collect())
+    }
+
+    fn advice(&self, id: &str) -> String {
+        format!(
+            "follow it with `kontiki volume wait {id}{0}`, or run `kontiki volume cancel {id}{0}`",
+            self.connection.flags()
+        )
+    }
+}
+
+/// Sends a request, and repeats it while no server answers or one cannot serve it.
+async fn ask<'a, T>(
+    what: &str,
+    patience: Duration,
+    request: &dyn Fn() -> ResponseFuture<'a, T>,
+) -> Result<T, Failure> {
+    let began = Instant::now();
+    loop {
+        let (code, why) = match timeout(ANSWER_MAX, request()).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Err(error)) => (code(&error), failure::message(&error)),
+            Err(error) => (Code::Unavailable, error.to_string()),
+        };
+        if code != Code::Unavailable || began.elapsed() >= patience {
+            return Err(Failure::new(code, what).why(why));
+        }
+        sleep(POLL_EVERY).await;
+    }
+}
+
+fn code(error: &kube::Error) -> Code {
+    match error {
+        kube::Error::Api(status) => match status.code {
+            400 | 413 | 422 => Code::Usage,
+            401 | 403 => Code::Permission,
+            404 => Code::NotFound,
+            409 | 507 => Code::Conflict,
+            _ => Code::Unavailable,
+        },
+        _ => Code::Unavailable,
+    }
+}
