@@ -22,6 +22,7 @@ mod runtime_classes;
 pub mod scheduler;
 pub mod separate;
 mod vip;
+mod volumes;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -182,6 +183,7 @@ impl Server {
         }
         let bootstrapping = bootstrap(&api, &store, prepared.peers.as_ref());
         prepared.config.extras.given.apply_after(bootstrapping, (&api, &store), dir).await?;
+        volumes::spawn(&mut tasks, &prepared, &stop);
         let adoptions = spawn_keys(&mut tasks, &mut prepared, &stop);
         let Prepared { config, cluster, material, mut renewal, peers, metrics, .. } = prepared;
         renewal.kubeconfig.write(&material)?;

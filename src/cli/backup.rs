@@ -1,5 +1,8 @@
 //! `kontiki backup`. A running server writes backups; the verbs that read them need none.
 
+mod reading;
+mod writing;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,6 +10,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use command::failure::{Code, Failure, Step};
 use command::process::run;
+use command::progress::Progress;
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 use json_tree::{Value, json};
 use kontiki_backup::boot::boot;
@@ -19,8 +23,11 @@ use runtime::{DeleteOptions, Resource};
 
 use super::keys::Keys;
 use super::member::{Connection, Output};
+use writing::Inclusion;
 
 const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+/// How long a command that also works without a cluster waits for the password of the volumes.
+const PASSWORD_WAIT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(super) struct Backup {
@@ -33,11 +40,13 @@ pub(super) struct Backup {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Write one consistent revision of the cluster.
+    /// Write one consistent revision of the cluster, and the data of its volumes.
     Create {
         /// Directory on the host of the server, or s3://, gs:// or az://BUCKET/FOLDER.
         #[arg(value_parser = directory)]
         dir: PathBuf,
+        #[command(flatten)]
+        inclusion: Inclusion,
         #[command(flatten)]
         connection: Connection,
     },
@@ -52,6 +61,9 @@ enum Verb {
         /// Retention: how far back a restore is possible.
         #[arg(long, default_value = "7d", value_parser = duration)]
         keep: SignedDuration,
+        /// Time between two backups of a volume whose claim names none, or never. It sets volume-backup-interval.
+        #[arg(long, value_name = "TIME", value_parser = writing::interval, conflicts_with = "off")]
+        volumes_every: Option<String>,
         /// Turn the schedule off. Its backups are kept.
         #[arg(long, conflicts_with = "dir")]
         off: bool,
@@ -63,19 +75,32 @@ enum Verb {
         /// Directory or URL with backups.
         #[arg(value_parser = directory)]
         dir: PathBuf,
+        /// List each backup of each volume instead.
+        #[arg(long)]
+        volumes: bool,
+        /// Take the password of the volumes from this file.
+        #[arg(long, value_name = "FILE")]
+        keys: Option<PathBuf>,
+        #[command(flatten)]
+        connection: Connection,
     },
     /// Count the objects of each resource at the end of a backup.
     Inspect(BackupArgs),
-    /// Check the hashes of a backup and of its archive.
+    /// Check the hashes of a backup and of its archive, and read the data of all volumes.
     Verify {
         #[command(flatten)]
         backup: BackupArgs,
         /// Also start an API server from it, in a temporary directory, and list every kind.
         #[arg(long)]
         boot: bool,
-        /// Also decrypt all Secrets with the keys in this file.
+        /// Also decrypt all Secrets with the keys in this file, and take the password of the volumes from it.
         #[arg(long, value_name = "FILE")]
         keys: Option<PathBuf>,
+        /// Do not read the data of volumes.
+        #[arg(long)]
+        no_volumes: bool,
+        #[command(flatten)]
+        connection: Connection,
     },
     /// Write the keys that the restore of a lost cluster needs. Keep them apart from the backups.
     ExportKeys {
@@ -114,28 +139,35 @@ fn duration(text: &str) -> Result<SignedDuration, String> {
 }
 
 impl Backup {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
         let (json, text) = match self.verb {
-            Verb::Create { dir, connection } => {
-                connection.note_foreign(&dir)?;
-                let backup: folder::Backup = run(connection.members()?.backups(&Request::Create(dir)))?;
-                (
-                    json!(backup),
-                    format!(
-                        "backup {}: {} objects at revision {}, {} bytes",
-                        backup.name, backup.objects, backup.revision, backup.bytes
-                    ),
-                )
+            Verb::Create { dir, inclusion, connection } => {
+                return writing::create(&connection, (&dir, &inclusion), self.output, progress);
             }
-            Verb::Schedule { dir: Some(directory), every, keep, connection, .. } => {
-                run(schedule(&connection, Schedule { directory, every, keep }))?
+            Verb::Schedule { dir: Some(directory), every, keep, volumes_every, connection, .. } => {
+                run(async {
+                    if let Some(interval) = volumes_every {
+                        writing::set_interval(&connection, &interval).await?;
+                    }
+                    let output =
+                        schedule(&connection, Schedule { directory: directory.clone(), every, keep }).await?;
+                    writing::describe_schedule(&connection, &directory, output).await
+                })?
             }
             Verb::Schedule { connection, .. } => run(unschedule(&connection))?,
-            Verb::List { dir } => list(&dir)?,
+            Verb::List { dir, volumes, keys, connection } => {
+                let ((json, text), keys) = (list(&dir)?, keys.as_deref().map(Keys::read).transpose()?);
+                let data = reading::VolumeBackups { dir: &dir, keys: keys.as_ref(), connection: &connection };
+                if volumes { run(data.list())? } else { (json, text + &run(data.summary())?) }
+            }
             Verb::Inspect(one) => one.inspect()?,
-            Verb::Verify { backup, boot, keys } => backup.verify(boot, keys.as_deref())?,
+            Verb::Verify { backup, boot, keys, no_volumes, connection } => {
+                backup.verify(boot, keys.as_deref(), (!no_volumes).then_some((&connection, progress)))?
+            }
             Verb::ExportKeys { file, connection } => {
-                Keys::export(&connection.server_dir()?.join("server"), &file)?;
+                Keys::export(&connection.server_dir()?.join("server"), &file, || {
+                    writing::password(&connection)
+                })?;
                 (
                     json!({"file": file.display().to_string()}),
                     format!(
@@ -248,18 +280,29 @@ impl BackupArgs {
         ))
     }
 
-    fn verify(&self, boots: bool, keys: Option<&Path>) -> CommandOutput {
+    /// With `volumes`, it also reads their data.
+    fn verify(
+        &self,
+        boots: bool,
+        keys: Option<&Path>,
+        volumes: Option<(&Connection, &Progress)>,
+    ) -> CommandOutput {
         let (mut backup, keys) = (self.find()?, keys.map(Keys::read).transpose()?);
         let checked = backup.load(Moment::Latest).and_then(|loaded| {
             keys.as_ref().map(|keys| keys.check(loaded.state.view())).transpose()?;
             let booting = || run(boot(&loaded.state, keys.as_ref().map(Keys::keyring).transpose()?));
-            Ok((loaded.state.view().revision(), boots.then(booting).transpose()?))
+            let census = boots.then(booting).transpose()?;
+            let reading = |(connection, progress)| {
+                let data = reading::VolumeBackups { dir: &self.dir, keys: keys.as_ref(), connection };
+                run(data.verify(loaded.state.view(), progress))
+            };
+            Ok((loaded.state.view().revision(), census, volumes.map(reading).transpose()?))
         });
         backup.verified = checked.is_ok().then(Timestamp::now);
         if let Err(failure) = backup.save() {
             tracing::warn!(%failure, "cannot record the result of the verification");
         }
-        let (revision, census) = checked?;
+        let (revision, census, volumes) = checked?;
         let (mut json, mut text) =
             (json!(backup), format!("backup {} is whole up to revision {revision}", backup.name));
         if let Some(apiserver::Census { kinds, objects, skipped }) = census {
@@ -271,6 +314,10 @@ impl BackupArgs {
                     skipped.join(", ")
                 );
             }
+        }
+        if let Some((volumes, lines)) = volumes {
+            json["volumes"] = volumes;
+            text += &lines;
         }
         Ok((json, text))
     }

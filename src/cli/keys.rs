@@ -9,6 +9,7 @@ use command::private_file::write_private;
 use kontiki_backup::request::open;
 use kontiki_cluster::config::cluster::{self, ClusterSettings};
 use kontiki_cluster::keys::file::KeyFile;
+use kontiki_volumes::backups::Password;
 use raft_store::View;
 
 /// The authority of the peers is not among them, so that servers of the old cluster cannot talk to a restored one.
@@ -18,12 +19,20 @@ const FILES: [&str; 6] =
 /// The generations of the authority and of the key that signs tokens, which a cluster has from its first rotation on.
 const SUCCESSION: &str = "pki/succession.json";
 
+/// The password of the backups of volumes, for restic. Kontiki also finds it in the backups of the objects.
+const VOLUME_PASSWORD: &str = "volumePassword";
+
 /// The contents of [`FILES`] by name.
 pub(super) struct Keys(BTreeMap<String, String>);
 
 impl Keys {
-    /// Copies the keys from the directory of a server into a file.
-    pub(super) fn export(dir: &Path, to: &Path) -> Result<(), Failure> {
+    /// Copies the keys from the directory of a server into a file. `password` is called once they are read. An existing file is
+    /// replaced only if it loses nothing.
+    pub(super) fn export(
+        dir: &Path,
+        to: &Path,
+        password: impl FnOnce() -> Option<Password>,
+    ) -> Result<(), Failure> {
         let mut files = BTreeMap::new();
         for name in FILES.into_iter().filter(|name| *name != cluster::FILE) {
             let read = std::fs::read_to_string(dir.join(name))
@@ -43,8 +52,12 @@ impl Keys {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             read => drop(files.insert(SUCCESSION, read.step(&format!("cannot read {SUCCESSION}"))?)),
         }
+        let existing = Self::read(to).ok();
+        let password = password().or_else(|| existing.as_ref()?.volume_password());
+        files.extend(password.map(|password| (VOLUME_PASSWORD, password.text().to_owned())));
         let text = format!("{:#}\n", json_tree::json!(files));
-        if to.exists() && std::fs::read(to).ok().as_deref() != Some(text.as_bytes()) {
+        let is_kept = |Self(old): Self| old.iter().all(|(name, content)| files.get(&**name) == Some(content));
+        if to.exists() && !existing.is_some_and(is_kept) {
             return Err(Failure::new(Code::Conflict, format!("{} exists", to.display()))
                 .why("other backups may need its keys")
                 .fix("choose another file"));
@@ -66,6 +79,10 @@ impl Keys {
             .find(|name| !files.contains_key(**name))
             .map_or(Ok(()), |name| Err(invalid(format!("{name} is missing"))))?;
         Ok(Self(files))
+    }
+
+    pub(super) fn volume_password(&self) -> Option<Password> {
+        self.0.get(VOLUME_PASSWORD).map(|text| Password::new(text))
     }
 
     pub(super) fn keyring(&self) -> Result<Keyring, Failure> {

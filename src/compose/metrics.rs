@@ -1,7 +1,15 @@
 //! The metrics of the components that run beside the API server. It serves them, one page for each component.
 
-use apiserver::ComponentMetrics;
 use std::sync::Arc;
+
+use apiserver::{ComponentMetrics, Host, Local};
+use futures::future::BoxFuture;
+use json_tree::Value;
+use kontiki_cluster::keys::rotation::Keys;
+use kontiki_cluster::status::Reporter;
+use kontiki_volumes::backups;
+use kontiki_volumes::inventory::State;
+use values::metrics::Text;
 
 /// Where the components count their work.
 #[derive(Clone, Default)]
@@ -10,6 +18,9 @@ pub(super) struct Metrics {
     pub(super) proxy: netproxy::Metrics,
     pub(super) agent: nodeagent::Metrics,
 }
+
+/// The reports of a server, and the metrics of the volumes in the store of these keys.
+pub(super) struct WithVolumes(pub(super) Reporter, pub(super) Option<Keys>);
 
 impl Metrics {
     /// The pages of the components. Some of them exist only on a worker node.
@@ -29,10 +40,22 @@ impl Metrics {
     }
 }
 
+impl Host for WithVolumes {
+    fn status(&self, client: Local) -> BoxFuture<'_, Value> {
+        self.0.status(client)
+    }
+
+    fn metrics(&self, out: &mut Text) {
+        self.0.metrics(out);
+        if let Some(keys) = &self.1 {
+            backups::write_metrics(&State::new(keys.store.view(), Some(keys.keyring.clone())), out);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use values::metrics::Text;
 
     /// The metrics that kubernetes-mixin reads from the components of a worker node. docs/reference/metrics.md lists them for users,
     /// and what is missing.

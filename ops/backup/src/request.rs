@@ -16,7 +16,7 @@ use crate::folder::{self, Backup, LoadedState};
 use crate::history::{self, Member};
 use crate::moment::Moment;
 use crate::schedule::{Backups, Schedule, Step};
-use crate::selection::{Effect, Selection, States};
+use crate::selection::{Effect, RestoredClaim, Selection, States};
 use crate::writer;
 
 /// The file in the data directory that names the directory of the last `kontiki backup create`.
@@ -79,6 +79,9 @@ pub struct RestoreReport {
     pub objects: BTreeMap<String, Effect>,
     /// What the user has to know about the result, such as data that a backup does not contain.
     pub warnings: Vec<String>,
+    /// The restored claims of built-in volumes.
+    #[serde(default)]
+    pub claims: Vec<RestoredClaim>,
 }
 
 /// Decodes a stored object.
@@ -200,6 +203,7 @@ fn restore(
                 previous_revision: now.revision().0,
                 objects,
                 warnings,
+                claims: plan.claims,
             },
         };
         if dry_run {

@@ -125,7 +125,7 @@ async fn define(client: &kube::Client, definitions: &[String]) -> Result<(), Fai
                 let is_established =
                     |condition: &Value| condition["type"] == "Established" && condition["status"] == "True";
                 if conditions.is_some_and(|conditions| conditions.iter().any(is_established)) {
-                    return Ok(());
+                    return Ok::<_, Failure>(());
                 }
                 tokio::time::sleep(LOOK).await;
             }

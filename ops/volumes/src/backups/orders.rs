@@ -47,7 +47,7 @@ pub fn back_up<'a>(
         let source = |volume: &Volume| BackupSource {
             place: volume.place.clone(),
             key: password.key(&volume.name),
-            tags: tags(volume, &node, kind),
+            tags: [tags(volume, &node, kind), group.iter().filter(|other| other.name != volume.name).map(|other| format!("with={}", other.name)).collect()].concat(),
         };
         let order = Order::Backup(group.iter().map(source).collect());
         let outcome = serve(context, (&node, order), (&repositories, Rights::Append), progress).await?;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_objects::copies::Place;
 use api_objects::volume_backups::Status;
 use apiserver::SETTINGS_NAME;
 use futures::StreamExt as _;
@@ -53,6 +54,10 @@ struct Tracked {
     completed: Option<Instant>,
     /// The number of failures since, and the time of the last one.
     failed: Option<(u32, Instant)>,
+    /// The copy that these are about.
+    place: Option<Place>,
+    /// The time of the last backup of an earlier copy.
+    outdated: Option<Timestamp>,
 }
 
 struct Running {
@@ -190,6 +195,9 @@ impl Scheduler<'_> {
     /// Sets the timer of a volume to its next need, and at least to a time. Cancels a backup whose data is being replaced.
     fn set_timer(&mut self, state: &State, name: &str, at_least: Duration) {
         let volume = Volume::read(state, name);
+        if let Some(volume) = &volume {
+            self.volumes.entry(name.to_owned()).or_default().note_copy(volume);
+        }
         let earlier = self.volumes.get_mut(name).and_then(|tracked| tracked.timer.take());
         if let Some(at) = earlier {
             self.timers.remove(&(at, name.to_owned()));
@@ -248,6 +256,7 @@ impl Scheduler<'_> {
         // Another server replaces a backup on the host of the volume at once.
         let last = last.filter(|last| !last.is_on_same_host || last.server == self.context.own().name);
         let tracked = self.volumes.get(&volume.name);
+        let last = last.filter(|last| tracked.is_none_or(|tracked| tracked.outdated != Some(last.time)));
         Past {
             recorded: last.map(|last| Timestamp::now().duration_since(last.time)),
             own: tracked.and_then(|tracked| Some(tracked.completed?.elapsed())),
@@ -293,6 +302,16 @@ impl Scheduler<'_> {
             let (work, key) = (cancel.clone().run_until_cancelled_owned(work), name.clone());
             self.work.push(Box::pin(async move { (key, work.await.unwrap_or(Ending::Other)) }));
             self.running.insert(name, Running { due, group, began: Instant::now(), cancel });
+        }
+    }
+}
+
+impl Tracked {
+    /// A new copy is backed up at once. Otherwise a recovery would undo a restore, or need a backup on the host that is lost.
+    fn note_copy(&mut self, volume: &Volume) {
+        if self.place.replace(volume.place.clone()).is_some_and(|before| before != volume.place) {
+            (self.completed, self.failed) = (None, None);
+            self.outdated = volume.status().last.map(|last| last.time);
         }
     }
 }

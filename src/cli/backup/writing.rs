@@ -1,0 +1,166 @@
+//! The part of `kontiki backup create`, `schedule` and `export-keys` that concerns the data in volumes.
+
+use std::path::Path;
+
+use api_objects::volume_backups::{self, SETTING};
+use apiserver::SETTINGS_NAME;
+use clap::Args;
+use command::failure::{Code, Failure, Step as _};
+use command::process::run;
+use command::progress::Progress;
+use jiff::SignedDuration;
+use json_tree::{Value, json};
+use kontiki_backup::folder::Backup;
+use kontiki_backup::request::Request;
+use kontiki_volumes::backups::{Coverage, Destination, Password, is_shared};
+
+use super::{CONFIG_MAPS, CommandOutput, PASSWORD_WAIT_MAX};
+use crate::cli::member::{Connection, Output};
+use crate::cli::volume;
+
+/// The volumes of a manual backup; by default those that a schedule backs up.
+#[derive(Debug, Args)]
+pub(super) struct Inclusion {
+    /// Include the data of volumes although the setting volume-backup-interval is never.
+    #[arg(long)]
+    volumes: bool,
+    /// Back up only the objects.
+    #[arg(long, conflicts_with = "volumes")]
+    no_volumes: bool,
+}
+
+/// Checks the value of `--volumes-every`.
+pub(super) fn interval(text: &str) -> Result<String, &'static str> {
+    volume_backups::interval(text).map(|_| text.trim().to_owned())
+}
+
+/// Backs up the objects and then the volumes, and prints the result also if a volume has failed.
+pub(super) fn create(
+    connection: &Connection,
+    (dir, inclusion): (&Path, &Inclusion),
+    output: Output,
+    progress: &Progress,
+) -> Result<(), Failure> {
+    connection.note_foreign(dir)?;
+    run(async {
+        let members = connection.members()?;
+        let coverage = inclusion.prepare(connection).await;
+        let backup: Backup = members.backups(&Request::Create(dir.to_owned())).await?;
+        let Backup { name, objects, revision, bytes, server, .. } = &backup;
+        let mut json = json!(backup);
+        let mut lines =
+            vec![format!("backup {name}: {objects} objects at revision {revision}, {bytes} bytes")];
+        let saving = async {
+            let Some(coverage) = coverage? else {
+                lines.push("the data in volumes is not included".to_owned());
+                return Ok(());
+            };
+            lines.extend(omissions(&coverage, "add --volumes"));
+            if coverage.included.is_empty() {
+                return Ok(());
+            }
+            let ended = volume::back_up(connection, &coverage.included, dir, server, progress).await?;
+            json["operations"] = ended.json();
+            lines.insert(1, ended.text());
+            ended.result()
+        };
+        let saved = saving.await;
+        if saved.is_err() {
+            lines.push("the objects are saved, but not the data of all volumes".to_owned());
+        }
+        output.print(&json, &lines.join("\n")).and(saved)
+    })
+}
+
+impl Inclusion {
+    /// Finds the volumes, and creates their password so that the backup of the objects has it. A join token alone does not give
+    /// access to them.
+    async fn prepare(&self, connection: &Connection) -> Result<Option<Coverage>, Failure> {
+        let client = match connection.client() {
+            Err(failure) if self.volumes => return Err(failure),
+            Ok(client) if !self.no_volumes => client,
+            _ => return Ok(None),
+        };
+        let coverage = Coverage::read(&client, self.volumes.then_some("1h")).await?;
+        if !coverage.included.is_empty() {
+            Password::establish(&client).await?;
+        }
+        Ok(Some(coverage))
+    }
+}
+
+/// Changes the setting of the cluster.
+pub(super) async fn set_interval(connection: &Connection, interval: &str) -> Result<(), Failure> {
+    let (client, data) = (connection.client()?, json!({SETTING.0: interval}));
+    let object =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": SETTINGS_NAME}, "data": data});
+    let applied = client.apply(&CONFIG_MAPS, ("kube-system", SETTINGS_NAME), "kontiki-backup", &object).await;
+    applied
+        .map(drop)
+        .map_err(|error| runtime::failure::message(&error))
+        .step(&format!("cannot set {}", SETTING.0))
+}
+
+/// Adds to the output of `schedule` what happens to volumes.
+pub(super) async fn describe_schedule(
+    connection: &Connection,
+    dir: &Path,
+    (mut json, text): (Value, String),
+) -> CommandOutput {
+    let coverage = Coverage::read(&connection.client()?, None).await?;
+    let every = coverage.interval.and_then(|interval| SignedDuration::try_from(interval).ok());
+    let mut lines = vec![text];
+    lines.push(match every {
+        Some(every) => format!(
+            "the data of each built-in volume is backed up every {every:#}, unless its claim says otherwise"
+        ),
+        None if coverage.included.is_empty() => {
+            "the data in volumes is not backed up; add --volumes-every 1h".to_owned()
+        }
+        None => "the data of a volume is backed up only if its claim has an interval; add --volumes-every 1h"
+            .to_owned(),
+    });
+    lines.extend(every.iter().flat_map(|_| omissions(&coverage, "")));
+    if (every.is_some() || !coverage.included.is_empty()) && !is_shared(dir) {
+        let is_here = connection.is_on_server()? || connection.local()?.is_some();
+        let is_remote = is_here && !Destination::new(dir).is_on_this_host().await;
+        lines.extend((!is_remote).then_some(match connection.members()?.list().await?.members.len() {
+            1 => "warning: a directory on the only server does not protect the volumes of that host against its loss; use a bucket or a network file system",
+            _ => "each volume is in the directory of one server, on another host than the volume",
+        }.to_owned()));
+    }
+    let Coverage { included, excluded, foreign, .. } = coverage;
+    json["volumes"] = json!({"every": every, "included": included.len(), "excluded": excluded, "ofOtherProvisioners": foreign});
+    Ok((json, lines.join("\n")))
+}
+
+/// The password for the file of the keys. It is created now, so that the file also opens later backups.
+pub(super) fn password(connection: &Connection) -> Option<Password> {
+    let asking = async {
+        let client = connection.client()?;
+        let answer = tokio::time::timeout(PASSWORD_WAIT_MAX, Password::establish(&client)).await;
+        answer.unwrap_or_else(|_| Err(Failure::new(Code::Unavailable, "the cluster does not answer")))
+    };
+    let warn = |failure: &Failure| {
+        tracing::warn!(
+            failure = failure.summary(),
+            "cannot export the password that restic needs for the volumes; repeat the command while the cluster runs"
+        );
+    };
+    run(asking).inspect_err(warn).ok()
+}
+
+/// A line for each kind of volume whose data is left out. `fix` says how to include those that the setting excludes.
+fn omissions(coverage: &Coverage, fix: &str) -> Vec<String> {
+    let why = match coverage.interval {
+        Some(_) => "the claim has the interval never".to_owned(),
+        None => format!("the setting {} is never; {fix}", SETTING.0),
+    };
+    let line = |(count, why): (usize, String)| match count {
+        0 => None,
+        1 => Some(format!("the data of 1 volume is not included: {why}")),
+        _ => Some(format!("the data of {count} volumes is not included: {why}")),
+    };
+    let foreign = "volumes of other provisioners are not backed up".to_owned();
+    [(coverage.excluded, why), (coverage.foreign, foreign)].into_iter().filter_map(line).collect()
+}
