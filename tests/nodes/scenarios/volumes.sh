@@ -14,11 +14,17 @@ job() {
 }
 ended() { shows 'Succeeded' field "pod/$1" .status.phase; }
 volume() { field "pvc/$1" .spec.volumeName; }
-# files HOST FOLDER: the files in the volumes that match the pattern of the folder.
-files() { on "$1" find /var/lib/kontiki/volumes -type f -path "*/volumes/$2/*" -printf '%f\n' | sort | xargs; }
+# files HOST FOLDER: the files in the volumes that match the pattern of the folder. debugfs reads the images that are not mounted.
+files() {
+    # shellcheck disable=SC2016
+    on "$1" find /var/lib/kontiki/volumes -type f -path "*/volumes/$2/*" '(' -path '*/mount/data/*' -printf '%f\n' -o -name image \
+        -exec sh -c 'mountpoint -q "${0%/*}/mount" || debugfs -R "ls -p /data" "$0" 2>/dev/null | cut -d/ -f6 | grep "^[a-z]"' '{}' ';' ')' |
+        sort | xargs
+}
 # shellcheck disable=SC2016
 WRITE='for d in $(cd /; ls -d c-*); do echo $d >/$d/${d#c-}; done; stat -c %g /c-*/* | uniq'
 
+"$KONTIKI" config set volume-backup-interval=never >/dev/null
 for name in moved rescued reversed undeleted lost spared; do claim "c-$name"; done
 job far agent-0 'fsGroup: 2002' "$WRITE" c-moved c-rescued c-reversed c-undeleted
 job near server-0 'runAsGroup: 7' "$WRITE" c-lost c-spared
@@ -57,16 +63,17 @@ shows $'c-moved\nc-rescued\nc-undeleted' kubectl logs reader
 
 # Under disk pressure, deleted data goes, but not that of a restored claim that no pod has used yet.
 shows '*+ persistentvolumeclaims/c-spared*+ persistentvolumes/*' admin restore persistentvolumeclaim/c-spared --at latest
-shows 'lost' files server-0 ".deleted.$lost.*"
+shows 'lost' files server-0 ".deleted.${lost}_*"
 configure 'evictionHard: {nodefs.available: 1Ei}'
 shows 'spared' files server-0 '*'
 configure ''
 "$KONTIKI" config set deleted-volumes-age=0 >/dev/null
 
-# A pod does not start with an empty directory in place of lost data, until the user takes the step in the output.
-step=$(admin restore persistentvolumeclaim/c-lost --at latest | grep -o 'kubectl annotate .*')
+# A pod does not start with an empty directory in place of lost data, until the user takes the step in its event.
+shows '*no longer has its data*backups do not contain it*' admin restore persistentvolumeclaim/c-lost --at latest
 job again server-0 '' 'ls /c-lost /c-spared | xargs' c-lost c-spared
-shows '*its data is no longer on this node*' kubectl events --for pod/again
+shows '*no longer on this node*' kubectl events --for pod/again
+step=$(kubectl events --for pod/again | grep -om1 'kubectl annotate .*')
 $step >/dev/null
 shows '/c-lost: /c-spared: spared' kubectl logs again
 shows 'moved rescued undeleted' files agent-0 '*'
