@@ -28,6 +28,9 @@ impl<'a> Attempt<'a> {
         class: &'a mut Class,
         snapshot: &'a Snapshot,
     ) -> Result<Attempt<'a>, (Plugin, String)> {
+        if !class.incoming.meter.spend(snapshot.storage.steps_to_find(pod)) {
+            return Err((Plugin::VolumeBinding, class.incoming.meter.refusal()));
+        }
         let claims = Claims::of(pod, &snapshot.storage).map_err(|why| (Plugin::VolumeBinding, why))?;
         let devices = DeviceClaims::of(pod, &class.incoming.by_devices, &snapshot.devices);
         let devices = devices.map_err(|why| (Plugin::DynamicResources, why))?;
@@ -112,7 +115,9 @@ impl<'a> Attempt<'a> {
 
     /// The reasons that depend on more than the node and its pods.
     fn reject_by_cluster(&self, node: &Node, state: &NodeState) -> Option<Rejection> {
-        if !self.class.incoming.spend_on(node) {
+        if !self.class.incoming.spend_on(node)
+            || !self.class.incoming.meter.spend(self.claims.steps_on(state))
+        {
             return Some(Rejection::unexamined());
         }
         let filters = self.class.incoming.profile.filters;

@@ -16,8 +16,11 @@ use super::groups::{UNSCHEDULABLE, settle};
 use super::plugin::Plugin;
 use super::preempt::Preemption;
 use super::view::Pod;
-use super::{AttemptContext, Scheduler, State};
+use super::{AttemptContext, Scheduler, State, UNINTERRUPTED_STEPS_MAX};
 use crate::resources;
+
+/// The pods of a gang are tried until they have spent the steps of this many attempts, because no other pod has a turn meanwhile.
+const ATTEMPTS_MAX: usize = 10;
 
 /// A pod of a group with its attempt.
 type Member = (Arc<Pod>, AttemptContext);
@@ -26,13 +29,26 @@ impl Scheduler {
     /// Schedules a pod that was taken from the queue, with the other pods of its group if they need each other.
     pub(super) async fn schedule_group(self: &Arc<Self>, group: Key, first: Member) {
         let Some((missing, pods)) = self.gather(&group, first) else { return };
-        let mut tried = Vec::new();
+        let (mut tried, mut spent) = (Vec::new(), 0_usize);
+        let steps_max = ATTEMPTS_MAX * self.lock().snapshot.meter().max();
         for (pod, attempt) in pods {
-            let advice = self.advice(&pod, &attempt).await;
-            let state = &mut *self.lock();
-            if let Some(decision) = self.choose(state, &pod, &attempt, advice) {
+            let advice = match spent < steps_max {
+                true => self.advice(&pod, &attempt).await,
+                false => Err(format!(
+                    "the pods of its gang together need more than {steps_max} steps to be compared with the nodes and pods of \
+                     this cluster; use a smaller gang, or pods with fewer rules"
+                )),
+            };
+            let steps = {
+                let state = &mut *self.lock();
+                let Some(decision) = self.choose(state, &pod, &attempt, advice) else { continue };
                 state.hold(&pod, &decision);
                 tried.push((pod, decision, attempt));
+                state.memo.spent()
+            };
+            spent = spent.saturating_add(steps);
+            if steps > UNINTERRUPTED_STEPS_MAX {
+                tokio::task::yield_now().await;
             }
         }
         let refusal = {

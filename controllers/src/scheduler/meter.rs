@@ -36,6 +36,10 @@ impl Meter {
         !self.is_exceeded()
     }
 
+    pub(crate) fn max(&self) -> usize {
+        self.max
+    }
+
     pub(crate) fn is_exceeded(&self) -> bool {
         self.spent.get() > self.max
     }

@@ -4,19 +4,25 @@
 //! Upstream: `pkg/scheduler/framework/plugins/defaultpreemption`, `pkg/scheduler/framework/preemption`.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
 
 use super::attempt::Attempt;
+use super::meter;
 use super::node_state::{NodeState, PlacedPod};
 use super::plugin::{Reasons, Rejection, available};
+use super::snapshot::Snapshot;
 use super::victims::Victims;
 use super::view::{Budget, Node, Pod};
 
 /// Condition reason of an evicted pod.
 pub(crate) const REASON: &str = "PreemptionByScheduler";
 pub(crate) const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
+/// The steps to compare one pod with the disruption budgets of its namespace: 1,000 budgets with one label. Every preemption
+/// pays them for each pod that it considers, so they cannot count against the pod that waits.
+const BUDGET_STEPS_MAX: usize = 2000;
 
 /// A node with the reason against it.
 pub(crate) type RejectedNode<'a> = (&'a Node, &'a NodeState, Rejection);
@@ -86,7 +92,7 @@ fn shared_victims(
     node: &Node,
     state: &NodeState,
 ) -> Result<Arc<Victims>, Reasons> {
-    if !attempt.is_local || !attempt.shares(state) || attempt.snapshot.budgets().next().is_some() {
+    if !attempt.is_local || !attempt.shares(state) || attempt.snapshot.has_budgets() {
         return victims(attempt, node, state);
     }
     let known =
@@ -113,7 +119,7 @@ fn victims(attempt: &mut Attempt<'_>, node: &Node, state: &NodeState) -> Result<
         return Err(rejection.reasons);
     }
     lower.sort_by_key(|placed| importance(&placed.pod));
-    let (violating, allowed) = by_budget(&lower, attempt.snapshot.budgets());
+    let (violating, allowed) = by_budget(&lower, attempt.snapshot);
     let (mut victims, mut violations) = (Vec::new(), 0);
     let ordered = violating.into_iter().map(|placed| (placed, true));
     for (placed, violates) in ordered.chain(allowed.into_iter().map(|placed| (placed, false))) {
@@ -138,19 +144,19 @@ fn importance(pod: &Pod) -> (Reverse<i32>, bool, Option<Timestamp>) {
 }
 
 /// Separates the pods whose eviction a disruption budget does not allow.
-fn by_budget<'a, 'b>(
-    pods: &[&'a PlacedPod],
-    budgets: impl Iterator<Item = &'b Budget>,
-) -> (Vec<&'a PlacedPod>, Vec<&'a PlacedPod>) {
-    let mut budgets: Vec<(&Budget, i64)> =
-        budgets.map(|budget| (budget, budget.status.disruptions_allowed)).collect();
+fn by_budget<'a>(pods: &[&'a PlacedPod], snapshot: &Snapshot) -> (Vec<&'a PlacedPod>, Vec<&'a PlacedPod>) {
+    let mut namespaces = BTreeMap::new();
     pods.iter().copied().partition(|placed| {
         let pod = &placed.pod.metadata;
+        let budgets = namespaces
+            .entry(pod.namespace.clone())
+            .or_insert_with_key(|namespace| budgets_in(snapshot, namespace));
+        // The namespace could have this with a single budget too.
+        let Some(budgets) = budgets else { return true };
         let mut violates = false;
-        for (budget, allowed) in &mut budgets {
+        for (budget, allowed) in budgets {
             let selector = budget.spec.selector.as_ref().filter(|selector| !selector.is_empty());
-            if budget.metadata.namespace == pod.namespace
-                && !pod.labels.is_empty()
+            if !pod.labels.is_empty()
                 && selector.is_some_and(|selector| selector.matches(&pod.labels))
                 && !budget.status.disrupted_pods.contains_key(&pod.name)
             {
@@ -160,4 +166,14 @@ fn by_budget<'a, 'b>(
         }
         violates
     })
+}
+
+/// The budgets of a namespace with the disruptions that each allows. `None` if they take too many steps.
+fn budgets_in<'a>(snapshot: &'a Snapshot, namespace: &str) -> Option<Vec<(&'a Budget, i64)>> {
+    let mut steps = 0;
+    let counted = snapshot.budgets_in(namespace).map(|budget| {
+        steps += 1 + meter::of_selector(budget.spec.selector.as_ref());
+        (steps <= BUDGET_STEPS_MAX).then_some((budget, budget.status.disruptions_allowed))
+    });
+    counted.collect()
 }

@@ -224,8 +224,13 @@ impl Snapshot {
         };
     }
 
-    pub(crate) fn budgets(&self) -> impl Iterator<Item = &Budget> {
-        self.budgets.values().map(Arc::as_ref)
+    pub(crate) fn has_budgets(&self) -> bool {
+        !self.budgets.is_empty()
+    }
+
+    pub(crate) fn budgets_in<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Budget> {
+        let from_first = self.budgets.range(Key::new(namespace, "")..);
+        from_first.take_while(move |(key, _)| key.namespace == namespace).map(|(_, budget)| &**budget)
     }
 
     /// Replaces a disruption budget, or removes it.

@@ -5,6 +5,8 @@
 //! Upstream: `pkg/scheduler/framework/plugins/volumebinding`, `pkg/scheduler/framework/plugins/volumerestrictions`,
 //! `pkg/scheduler/framework/plugins/volumezone`, `pkg/scheduler/framework/plugins/nodevolumelimits`.
 
+mod steps;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The scheduler's loop with a transport that panics.
+//! The scheduler's loop with a transport that panics, and with pods that it has to give up.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -88,4 +88,56 @@ async fn a_pod_that_breaks_the_snapshot_is_set_aside() {
     assert_eq!(count("/api/v1/pods ", ""), 3, "the scheduler starts again twice");
     assert_eq!(count("/good/binding", ""), 1);
     assert_eq!((count("/panicking/status", "set this pod aside"), count("/events", "SetAside")), (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gang_is_tried_for_the_steps_of_ten_attempts() {
+    let writes = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&writes);
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let seen = Arc::clone(&seen);
+        async move {
+            if request.uri().query().is_some_and(|query| query.contains("watch=true")) {
+                std::future::pending::<()>().await;
+            }
+            let path = request.uri().path().to_owned();
+            let answer = json!({ "metadata": { "resourceVersion": "1" }, "items": with_costly_gang(&path) });
+            let body = request.into_body().collect_bytes().await.unwrap();
+            seen.lock().unwrap().push(format!("{path} {}", String::from_utf8_lossy(&body)));
+            Ok::<_, Infallible>(Response::new(Body::from(answer.to_string().into_bytes())))
+        }
+    });
+    let (client, config) =
+        (kube::Client::new(service, "default"), Config { is_elected: true, ..Config::default() });
+    let running = run(|_| client.clone(), config, 0, crate::Metrics::default(), CancellationToken::new());
+    tokio::time::timeout(Duration::from_millis(900), running).await.expect_err("it is not cancelled");
+    let count = |path: &str, text: &str| {
+        writes.lock().unwrap().iter().filter(|write| write.contains(path) && write.contains(text)).count()
+    };
+    let refusals =
+        ["the pod needs more than", "the pods of its gang together"].map(|text| count("/status", text));
+    assert_eq!((refusals, count("/binding", "")), ([10, 2], 1), "only the pod outside of the gang is bound");
+}
+
+/// The pod `good`, and a gang of twelve pods that each exceed their steps on the only node.
+fn with_costly_gang(path: &str) -> Value {
+    let mut items = items(path, "other");
+    if path == "/api/v1/pods" {
+        let member = |number: usize| {
+            let mut pod = items[0].clone();
+            pod["metadata"] =
+                json!({ "name": number.to_string(), "namespace": "a", "uid": number.to_string() });
+            pod["spec"]["schedulingGroup"] = json!({ "podGroupName": "gang" });
+            pod["spec"]["tolerations"] = (0..1000).map(|_| json!({ "operator": "Exists" })).collect();
+            pod
+        };
+        return (0..12).map(member).chain([items[1].clone()]).collect();
+    } else if path == "/api/v1/nodes" {
+        items[0]["spec"] =
+            json!({ "taints": vec![json!({ "key": "k", "effect": "PreferNoSchedule" }); 11_000] });
+    } else if path.ends_with("/podgroups") {
+        let metadata = json!({ "name": "gang", "namespace": "a", "uid": "gang" });
+        return json!([{ "metadata": metadata, "spec": { "schedulingPolicy": { "gang": { "minCount": 12 } } } }]);
+    }
+    items
 }

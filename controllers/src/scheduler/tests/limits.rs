@@ -88,3 +88,25 @@ fn a_node_with_a_pod_that_was_set_aside_gets_no_other() {
             .contains("1 node(s) had a pod that the scheduler has set aside")
     );
 }
+
+#[test]
+fn too_many_disruption_budgets_count_as_one_that_protects_their_namespace() {
+    for (namespace, count, expected) in
+        [("a", 1000, "a1: -x"), ("a", 1001, "b1: -y"), ("far", 3000, "a1: -x")]
+    {
+        let mut snapshot = Snapshot::default();
+        ["a1", "b1"].into_iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
+        let mut important = Pod::clone(&ranked("y", 1, 4));
+        important.metadata.namespace = "b".to_owned();
+        snapshot.place(ranked("x", 0, 4), "a1");
+        snapshot.place(Arc::new(important), "b1");
+        let spec = json!({ "selector": { "matchLabels": { "app": "none" } } });
+        let budget = Arc::new(
+            json_tree::from_value(json!({ "metadata": { "namespace": namespace }, "spec": spec })).unwrap(),
+        );
+        for number in 0..count {
+            snapshot.set_budget(runtime::Key::new(namespace, number.to_string()), Some(Arc::clone(&budget)));
+        }
+        assert_eq!(result(&ranked("w", 9, 1), &snapshot), expected, "{count} in {namespace}");
+    }
+}
