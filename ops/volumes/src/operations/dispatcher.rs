@@ -128,7 +128,9 @@ impl Dispatcher {
     /// What every server does.
     fn take_part(&mut self, objects: &dyn Objects, operation: &Operation, own: &str) {
         let (environment, Operation { id, record, .. }) = (self.environment.clone(), operation);
-        if record.phase == Phase::Pending && record.kind.reads_backups() && !record.offers.contains_key(own) {
+        let has_offered =
+            record.offers.get(own).is_some_and(|offer| offer.failure.is_none() || record.cluster.is_none());
+        if record.phase == Phase::Pending && record.kind.reads_backups() && !has_offered {
             self.start(id, Job::Offer, || offer(environment, operation.clone()));
         } else if record.phase.is_running()
             && record.server == own
@@ -233,7 +235,7 @@ impl Dispatcher {
     }
 }
 
-/// Adds the best backups of this server to a record.
+/// Adds the best backups of this server to a record. Only the first failure is written, although a restored cluster asks again.
 async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Result<(), Failure> {
     let record = &operation.record;
     let (destinations, sources) = {
@@ -251,11 +253,14 @@ async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Resul
         all.push(Offer { destination, snapshots, failure });
     }
     let best = all.into_iter().max_by_key(offers::rank).unwrap_or_default();
+    let own = environment.id();
     update(&*environment, &operation.id, &|now| {
         let is_asked = now.phase == Phase::Pending && now.attempt == record.attempt;
-        is_asked && now.offers.insert(environment.id(), best.clone()).is_none()
+        let before = now.offers.insert(own.clone(), best.clone());
+        is_asked && before.is_none_or(|before| before.failure.is_some() && best.failure.is_none())
     })
-    .await
+    .await?;
+    best.failure.map_or(Ok(()), Err)
 }
 
 async fn listed(

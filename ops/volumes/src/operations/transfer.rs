@@ -1,6 +1,7 @@
 //! Gives the orders of one attempt to the nodes, and pipes the data from one node to another. It writes nothing to the store.
 
 use std::path::Path;
+use std::time::Duration;
 
 use api_objects::copies::Place;
 use command::failure::{Code, Failure};
@@ -13,7 +14,10 @@ use super::environment::Environment;
 use super::plan::attempt::{Orders, Stage};
 use super::record::{Claim, Kind, Record};
 use crate::backups::Source;
-use crate::nodes::Receiver;
+use crate::nodes::{Receiver, Sender};
+
+/// A node reports its progress at least this often.
+const PROGRESS_WAIT: Duration = Duration::from_secs(5);
 
 /// The orders of an attempt.
 pub(super) struct Transfer<'a> {
@@ -23,6 +27,16 @@ pub(super) struct Transfer<'a> {
     orders: &'a watch::Sender<Orders>,
     /// The number of nodes that wait for the pods to stop.
     holding: watch::Sender<usize>,
+}
+
+/// The two streams of one volume.
+struct Ends {
+    /// The position of its claim.
+    index: usize,
+    /// Whether the source is a directory of the type hostPath.
+    is_old: bool,
+    to_source: Sender,
+    to_target: Sender,
 }
 
 /// Executes an order that has no data.
@@ -124,38 +138,59 @@ impl<'a> Transfer<'a> {
         let (to_target, of_target) = self.environment.open(node, Order::Receive(target)).await?;
         let (to_source, mut of_source) =
             self.environment.open(&from.node, Order::Send { place, stillness }).await?;
-        let (mut is_holding, mut is_held) = (false, stillness == Stillness::Paused);
-        let forwarding = async {
-            loop {
-                let frame = tokio::select! {
-                    biased;
-                    () = self.reach(|stage| matches!(stage, Stage::Finishing)), if is_holding && !is_held => {
-                        // After a failed send, the receiver of that stream has the reason.
-                        drop(to_source.send(Frame::Control(Message::Held)).await);
-                        is_held = true;
-                        continue;
-                    }
-                    frame = of_source.next() => frame?,
-                };
-                match frame {
-                    Frame::Data(_) => drop(to_target.send(frame).await),
-                    Frame::Control(Message::Progress(progress)) => self.report(index, progress),
-                    Frame::Control(Message::Hold) if !is_holding => {
-                        is_holding = true;
-                        self.holding.send_modify(|count| *count += 1);
-                    }
-                    Frame::Control(Message::Done(outcome)) if is_held => return Ok(outcome),
-                    Frame::Control(Message::Done(_)) => {
-                        let what =
-                            format!("the node {} has ended the copy before its pods were stopped", from.node);
-                        return Err(Failure::new(Code::Other, what));
-                    }
-                    Frame::Control(_) => {}
+        let ends = Ends { index, is_old: from.copy.is_none(), to_source, to_target };
+        let result = try_join(outcome(of_target), self.forward(&ends, &mut of_source, stillness)).await;
+        // A target can be full before the source has reported its size, which explains the failure.
+        let measuring = async {
+            while let Ok(frame) = of_source.next().await {
+                if let Frame::Control(Message::Progress(progress)) = frame {
+                    return self.report(index, progress);
                 }
             }
         };
-        let (received, sent) = try_join(outcome(of_target), forwarding).await?;
-        Ok(merged(vec![sent, received]))
+        if result.is_err() && ends.is_old {
+            drop(tokio::time::timeout(PROGRESS_WAIT, measuring).await);
+        }
+        result.map(|(received, sent)| merged(vec![sent, received]))
+    }
+
+    /// After a failed send, the receiver of that stream has the reason.
+    async fn forward(
+        &self,
+        ends: &Ends,
+        of_source: &mut Receiver,
+        stillness: Stillness,
+    ) -> Result<Outcome, Failure> {
+        let (mut is_holding, mut is_counted, mut is_held) = (false, false, stillness == Stillness::Paused);
+        loop {
+            let frame = tokio::select! {
+                biased;
+                () = self.reach(|stage| matches!(stage, Stage::Finishing)), if is_counted && !is_held => {
+                    drop(ends.to_source.send(Frame::Control(Message::Held)).await);
+                    is_held = true;
+                    continue;
+                }
+                frame = of_source.next() => frame?,
+            };
+            // No pod is stopped before the size of an old directory is known, which may be too large.
+            let is_measured = !ends.is_old || matches!(frame, Frame::Control(Message::Progress(_)));
+            match frame {
+                Frame::Data(_) => drop(ends.to_target.send(frame).await),
+                Frame::Control(Message::Progress(progress)) => self.report(ends.index, progress),
+                Frame::Control(Message::Hold) => is_holding = true,
+                Frame::Control(Message::Done(outcome)) if is_held => return Ok(outcome),
+                Frame::Control(Message::Done(_)) => {
+                    return Err(Failure::new(
+                        Code::Other,
+                        "a node has ended a copy before its pods were stopped",
+                    ));
+                }
+                Frame::Control(_) => {}
+            }
+            if is_holding && is_measured && !std::mem::replace(&mut is_counted, true) {
+                self.holding.send_modify(|count| *count += 1);
+            }
+        }
     }
 
     async fn reach(&self, is_reached: fn(&Stage) -> bool) {

@@ -265,7 +265,7 @@ impl Admission<'_> {
             return Err(Halt::Wait(String::new()));
         };
         if let Some(failure) = offer.failure {
-            return Err(failure.into());
+            return Err(self.refuse_or_wait(failure));
         }
         let has_listed =
             |id: &str| is_live(id) && self.record.offers.get(id).is_some_and(|offer| offer.failure.is_none());
@@ -399,7 +399,7 @@ impl Admission<'_> {
             if let Some(why) = node.obstacle(&needs, &taken) {
                 let failure =
                     conflict(format!("cannot restore {} on the node {}", claim.name, node.name())).why(why);
-                return Err(self.unplaced(
+                return Err(self.refuse_or_wait(
                     failure.fix("a restore needs room beside the old data; free some, or move the volume"),
                 ));
             }
@@ -409,8 +409,9 @@ impl Admission<'_> {
         let (staying, mut leaving): (Vec<_>, Vec<_>) =
             claims.into_iter().partition(|claim| claim.to.is_some());
         if leaving.iter().any(|claim| !claim.volume.is_empty()) {
-            let to =
-                self.choose((&staying, &leaving), &pods, &taken).map_err(|failure| self.unplaced(failure))?;
+            let to = self
+                .choose((&staying, &leaving), &pods, &taken)
+                .map_err(|failure| self.refuse_or_wait(failure))?;
             leaving.iter_mut().for_each(|claim| claim.to = Some(to.clone()));
         }
         self.record.claims = [staying, leaving].concat();
@@ -472,8 +473,8 @@ impl Admission<'_> {
         }
     }
 
-    /// The nodes of a restored cluster may still be joining.
-    fn unplaced(&self, failure: Failure) -> Halt {
+    /// A restored cluster waits instead: its nodes may still be joining, and its server may lack the credentials of a bucket.
+    fn refuse_or_wait(&self, failure: Failure) -> Halt {
         if self.record.cluster.is_some() { Halt::Wait(failure.summary()) } else { Halt::Refuse(failure) }
     }
 
