@@ -24,6 +24,9 @@ use crate::testbed::containers::Containers;
 use crate::testbed::remote::Remote;
 use crate::workload::Workload;
 
+/// How long the workloads may take to end after Ctrl-C, when the faults are healed.
+const INTERRUPTED_MAX: Duration = Duration::from_secs(5);
+
 /// The error of a run that broke no promise, but in which an operation on volumes never completed during the faults.
 #[derive(Debug)]
 pub struct NotExercised(&'static str);
@@ -104,7 +107,21 @@ async fn load(bed: &Arc<Testbed>, plan: &Plan, stop: &CancellationToken) -> Resu
         move || Nemesis { bed: &bed, plan: &plan, history: &history, active: &active, stop: &stop }.run()
     };
     let (history, last) = (client.history.clone(), client.fork());
-    play(client, nodes, &workloads, Box::pin(async { tokio::task::spawn_blocking(nemesis).await? })).await?;
+    let installing = tokio::sync::Mutex::new(());
+    let faults = async {
+        let _installing = installing.lock().await;
+        tokio::task::spawn_blocking(nemesis).await?
+    };
+    // The preparation and the final reads may wait for minutes if the cluster is stuck.
+    let interrupted = async {
+        stop.cancelled().await;
+        drop(installing.lock().await);
+        tokio::time::sleep(INTERRUPTED_MAX).await;
+    };
+    tokio::select! {
+        played = play(client, nodes, &workloads, Box::pin(faults)) => drop(played?),
+        () = interrupted => {}
+    }
     if let Some(kontiki) = backed_up.filter(|_| !stop.is_cancelled()) {
         disaster::inject(bed, kontiki, last, plan.bug).await?;
     }

@@ -60,11 +60,11 @@ pub async fn prepare(mut client: Client, nodes: Arc<dyn Nodes>) {
     while !story.journal.lines(0).contains("synced") {
         sleep(RETRY / 4).await;
     }
+    let settings = json!({"data": {"deleted-volumes-age": "1m"}});
+    client.insist(Request::patch(&format!("{CONFIG_MAPS}/kontiki-settings"), settings), None).await;
     let destination = story.destination();
-    for words in [["config", "set", "deleted-volumes-age=1m"], ["backup", "schedule", &destination]] {
-        while story.command(&mut client, &words).await.outcome() != Outcome::Ok {
-            sleep(RETRY).await;
-        }
+    while story.command(&mut client, &["backup", "schedule", &destination]).await.outcome() != Outcome::Ok {
+        sleep(RETRY).await;
     }
 }
 
