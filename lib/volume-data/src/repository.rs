@@ -7,6 +7,7 @@ mod backup;
 mod maintenance;
 mod nodes;
 mod restore;
+mod source;
 
 pub(crate) use self::backup::back_up;
 pub(crate) use self::maintenance::maintain;

@@ -9,7 +9,6 @@ use jiff::Timestamp;
 use super::capture::VolumeCapture;
 use super::view::{Content, Record, Summary, View};
 use crate::failure::{Result, quoted};
-use crate::link::lock;
 use crate::tree::{Entry, Found, Kind, LogWriter, Records, Root, Stamp, Time, Visit, Walk, compare};
 
 pub(super) enum Mode<'a> {
@@ -62,8 +61,7 @@ impl Visit for Scan<'_> {
             if record.entry.path != path {
                 continue;
             }
-            let is_exact =
-                record.content != Content::Hot && !lock(&view.missed).numbers.contains(&record.number);
+            let is_exact = record.content != Content::Hot && !view.has_missed(&record);
             if is_exact && record.entry.stamp == *stamp {
                 return Ok(Some(record.entry));
             }

@@ -58,7 +58,7 @@ pub(crate) struct Summary {
 
 #[derive(Default)]
 pub(super) struct Missed {
-    pub numbers: BTreeSet<u64>,
+    numbers: BTreeSet<u64>,
     reason: Option<String>,
 }
 
@@ -78,8 +78,8 @@ impl View {
         missed.reason.get_or_insert_with(|| format!("cannot read {}: {error}", quoted(&record.entry.path)));
     }
 
-    pub fn missed_count(&self) -> u64 {
-        lock(&self.missed).numbers.len() as u64
+    pub fn has_missed(&self, record: &Record) -> bool {
+        lock(&self.missed).numbers.contains(&record.number)
     }
 
     /// Returns the result of the last pass, with the first cause if it has failed.

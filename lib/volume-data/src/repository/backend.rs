@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use rustic_core::repofile::{MasterKey, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{ConfigFile, MasterKey, SnapshotFile, SnapshotId};
 use rustic_core::{
-    BytesList, Credentials, ErrorKind, FileType, Id, OpenStatus, ReadBackend, Repository, RepositoryBackends,
-    RepositoryOptions, RusticError, RusticResult, WriteBackend,
+    BytesList, Credentials, ErrorKind, FileType, Id, KeyOptions, OpenStatus, ReadBackend, Repository,
+    RepositoryBackends, RepositoryOptions, RusticError, RusticResult, WriteBackend,
 };
 
 use crate::failure::{Context as _, Result};
@@ -22,12 +22,12 @@ const CACHE_BYTES_MAX: usize = 32 << 20;
 pub(super) struct Backend {
     link: Arc<Link>,
     number: usize,
-    pub credentials: Credentials,
+    credentials: Credentials,
     cache: Mutex<Cache>,
     /// Blobs that are about to be read, by pack and offset.
     prefetched: Mutex<HashMap<(Id, u32), Bytes>>,
-    /// The last snapshot that rustic has written. It stays here until [`Self::publish`].
-    draft: Mutex<Option<(Name, Bytes)>>,
+    /// The snapshots that rustic has written, one or a few for each pass. Only [`Self::publish`] sends one to the server.
+    drafts: Mutex<Vec<(Name, Bytes)>>,
     /// The first error. rustic ignores some errors, and replaces others with their consequences.
     failure: Mutex<Option<String>>,
 }
@@ -55,7 +55,7 @@ impl Backend {
             credentials: Credentials::Masterkey(master),
             cache: Mutex::default(),
             prefetched: Mutex::default(),
-            draft: Mutex::default(),
+            drafts: Mutex::default(),
             failure: Mutex::default(),
         }))
     }
@@ -64,7 +64,7 @@ impl Backend {
         Ok(self.fetch(Name { kind: Kind::Config, id: Id::default() })?.is_some())
     }
 
-    pub fn unopened(self: &Arc<Self>) -> Result<Repository<()>> {
+    fn unopened(self: &Arc<Self>) -> Result<Repository<()>> {
         let backends = RepositoryBackends::new(self.clone(), None);
         self.explain(
             "open the repository",
@@ -79,6 +79,22 @@ impl Backend {
         self.unopened()?.open(&self.credentials).map_err(|_| {
             "cannot decrypt the configuration of the repository: it is damaged, or was written with other keys".to_owned()
         })
+    }
+
+    /// Opens the repository with settings that hold only for the result, because an existing configuration is never replaced.
+    pub fn open_with(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut ConfigFile),
+    ) -> Result<Repository<OpenStatus>> {
+        let mut configuration = self.open()?.config().clone();
+        change(&mut configuration);
+        self.create(configuration)
+    }
+
+    pub fn create(self: &Arc<Self>, configuration: ConfigFile) -> Result<Repository<OpenStatus>> {
+        let created =
+            self.unopened()?.init_with_config(&self.credentials, &KeyOptions::default(), configuration);
+        self.explain("create the repository", created)
     }
 
     /// Opens the repository and reads its index. A prune may replace index files between listing and reading them.
@@ -126,7 +142,7 @@ impl Backend {
 
     /// Reads a file, and checks it against its name.
     pub fn whole(&self, name: Name) -> Result<Bytes> {
-        if let Some((_, content)) = lock(&self.draft).as_ref().filter(|(draft, _)| *draft == name) {
+        if let Some((_, content)) = lock(&self.drafts).iter().find(|(draft, _)| *draft == name) {
             return Ok(content.clone());
         }
         if let Some(content) = lock(&self.cache).files.get(&name).filter(|_| name.kind != Kind::Snapshot) {
@@ -154,9 +170,9 @@ impl Backend {
         *lock(&self.prefetched) = blobs;
     }
 
-    /// Sends the draft to the server, and returns its id.
+    /// Sends the last draft to the server, and returns its id.
     pub fn publish(&self) -> Result<Id> {
-        let (name, content) = lock(&self.draft).take().ok_or("the backup has no snapshot")?;
+        let (name, content) = lock(&self.drafts).pop().ok_or("the backup has no snapshot")?;
         self.put(name, &[content]).map(|()| name.id)
     }
 
@@ -225,7 +241,7 @@ impl ReadBackend for Backend {
         }
         let (name, range) = (name(file_type, id), offset..offset.saturating_add(length));
         if !cacheable {
-            return self.noted(self.part(name, range));
+            return self.noted(self.part(name, range)).inspect(|_| self.link.advance(length.into()));
         }
         let range = range.start as usize..range.end as usize;
         let slice =
@@ -249,7 +265,10 @@ impl WriteBackend for Backend {
     ) -> RusticResult<()> {
         let name = name(file_type, id);
         if name.kind == Kind::Snapshot {
-            *lock(&self.draft) = Some((name, content.slice().concat().into()));
+            lock(&self.drafts).push((name, content.slice().concat().into()));
+            return Ok(());
+        }
+        if name.kind == Kind::Config && self.noted(self.exists())? {
             return Ok(());
         }
         self.noted(self.put(name, content.slice()))?;

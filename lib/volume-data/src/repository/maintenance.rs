@@ -37,7 +37,7 @@ pub(crate) fn maintain(link: &Arc<Link>, key: &RepositoryKey, task: &Task) -> Re
         Task::Snapshots | Task::Prune { .. } if is_unused(&backend)? => Ok(Outcome::default()),
         Task::Snapshots => list(link, &backend),
         Task::Prune { forget, grace } => prune(&backend, forget, *grace).map(|()| Outcome::default()),
-        Task::Verify => verify(&backend).and_then(|()| list(link, &backend)),
+        Task::Verify => verify(link, &backend).and_then(|()| list(link, &backend)),
     }
 }
 
@@ -51,12 +51,7 @@ fn init(backend: &Arc<Backend>, key: &RepositoryKey, password: &str) -> Result<(
         if !is_unused(backend)? {
             return Err("the repository has snapshots, but its file config is missing; put it back, or move the repository away".to_owned());
         }
-        let created = backend.unopened()?.init_with_config(
-            &backend.credentials,
-            &KeyOptions::default(),
-            configuration(key),
-        );
-        backend.explain("create the repository", created)?;
+        backend.create(configuration(key))?;
     }
     let repository = backend.open()?;
     if backend.files(Kind::Key)?.is_empty() {
@@ -115,7 +110,8 @@ fn prune(backend: &Arc<Backend>, forget: &[String], grace: Duration) -> Result<(
     result
 }
 
-fn verify(backend: &Arc<Backend>) -> Result<()> {
+fn verify(link: &Link, backend: &Arc<Backend>) -> Result<()> {
+    link.set_total(backend.files(Kind::Pack)?.iter().map(|(_, bytes)| u64::from(*bytes)).sum());
     let known = || Ok::<_, String>(&ids(backend, Kind::Index)? | &ids(backend, Kind::Snapshot)?);
     let before = known()?;
     match check(backend) {

@@ -38,7 +38,7 @@ fn restic_checks_and_restores_a_backup() {
         && site.restic(&["restore", "latest", "--target", target.to_str().unwrap()])
     {
         let mut restored = describe(&target.join("data"));
-        // Before 0.17, restic restores no link whose target is not UTF-8.
+        // restic 0.14 garbles the target of a link that is not UTF-8, so these links only have to exist.
         expected.retain(|path, line| !line.contains(r#"Some("\xFF")"#) || restored.remove(path).is_none());
         assert_same(&restored, &expected, 7);
     }

@@ -215,3 +215,21 @@ fn a_restore_of_damaged_data_fails() {
     site.repository.put(&path, [&content[..100], &[!content[100]], &content[101..]].concat().into()).unwrap();
     assert!(site.restore(&first).is_err());
 }
+
+/// rustic's prune takes the two blobs for duplicates, and keeps only one.
+#[test]
+fn a_file_that_reads_like_an_empty_directory_survives_a_prune() {
+    const EMPTY: &str = "{\"nodes\":[]}\n";
+    let (site, first, (second, _)) = with_two_backups();
+    fs::create_dir(site.files.join("empty")).unwrap();
+    site.write("graphs/cold.json", EMPTY);
+    let (third, _) = site.back_up();
+    let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
+        if *message == Message::Hold {
+            site.write("hot.json", EMPTY);
+        }
+    });
+    maintain(&site.repository, prune(&[&first, &second, &third], Duration::ZERO)).unwrap();
+    assert_eq!(site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), describe(&site.files));
+    maintain(&site.repository, Task::Verify).unwrap();
+}

@@ -106,11 +106,16 @@ pub(super) fn path_through(directory: impl AsFd, name: &[u8]) -> PathBuf {
 
 /// The sorted names of the extended attributes.
 pub(super) fn attribute_names(path: &Path) -> rustix::io::Result<Vec<Bytes>> {
-    if matches!(fs::llistxattr(path, &mut [0_u8; 0][..]), Ok(0) | Err(Errno::NOTSUP)) {
-        return Ok(Vec::new());
-    }
-    let mut list = vec![0_u8; ATTRIBUTE_BYTES_MAX];
-    let length = fs::llistxattr(path, &mut list[..])?;
+    // The kernel allocates as much as it is offered, and most files have few attributes or none.
+    let mut list = vec![0_u8; 256];
+    let length = match fs::llistxattr(path, &mut list[..]) {
+        Err(Errno::NOTSUP) => 0,
+        Err(Errno::RANGE) => {
+            list.resize(ATTRIBUTE_BYTES_MAX, 0);
+            fs::llistxattr(path, &mut list[..])?
+        }
+        length => length?,
+    };
     // Only xfs has these, as a second view of the access control lists.
     let is_kept = |name: &&[u8]| !name.is_empty() && !name.starts_with(b"trusted.SGI_ACL_");
     let mut names =
