@@ -69,6 +69,8 @@ fn commands_of_the_documentation_work() {
             sequence.truncate(position.map_or(0, |position| position + 1));
         }
         assert!(sequences.iter().any(|sequence| !sequence.is_empty()), "there is no page {}", only.display());
+    } else {
+        sequences.retain(|sequence| !sequence.iter().any(|page| page.is_long));
     }
     if let Some(reason) = Local::unfit().or_else(Hosts::unfit) {
         skipped::report!("commands of the documentation ({reason})");

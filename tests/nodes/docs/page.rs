@@ -14,6 +14,7 @@
 //!
 //! `<!-- test: prepare: COMMANDS -->` runs commands that the page does not show, to create the situation that it assumes.
 //! `<!-- test: after docs/start/install.md -->` plays the page after that one, on its machines, so that both share a cluster.
+//! `<!-- test: long -->` plays the page only if `PAGE` names it, as a stage of `./x test full` does.
 
 use std::path::{Path, PathBuf};
 
@@ -30,6 +31,8 @@ pub struct Page {
     pub path: PathBuf,
     /// The page whose machines this one continues to use.
     pub after: Option<PathBuf>,
+    /// Whether the page takes too long for every change.
+    pub is_long: bool,
     /// The blocks in their order.
     pub steps: Vec<Step>,
 }
@@ -106,7 +109,8 @@ pub fn read(root: &Path, path: PathBuf) -> Result<Page> {
         std::fs::read_to_string(root.join(&path)).with_context(|| format!("reading {}", path.display()))?;
     let steps = steps(&text).with_context(|| path.display().to_string())?;
     let after = text.lines().find_map(|line| line.strip_prefix("<!-- test: after ")?.strip_suffix(" -->"));
-    Ok(Page { path, after: after.map(PathBuf::from), steps })
+    let is_long = text.lines().any(|line| line == "<!-- test: long -->");
+    Ok(Page { path, after: after.map(PathBuf::from), is_long, steps })
 }
 
 fn steps(text: &str) -> Result<Vec<Step>> {
@@ -122,7 +126,7 @@ fn steps(text: &str) -> Result<Vec<Step>> {
                     steps.push(Step::new(number + 1, commands.to_owned(), before)?);
                 } else if comment.starts_with("off ") {
                     steps.push(Step::new(number + 1, String::new(), comment)?);
-                } else if !comment.starts_with("after ") {
+                } else if !comment.starts_with("after ") && comment != "long" {
                     directives = comment.to_owned();
                 }
             } else if !line.trim().is_empty() {

@@ -74,6 +74,31 @@ fn play_with(
 }
 
 #[test]
+fn volumes_have_the_paths_of_the_kubelet_and_can_be_nested_and_shared() -> Result<()> {
+    play("layout", 0)
+}
+
+#[test]
+fn a_volume_has_its_size_and_survives_a_full_disk() -> Result<()> {
+    play("sizes", 0)
+}
+
+#[test]
+fn a_deleted_volume_frees_a_full_disk() -> Result<()> {
+    play("full_disk", 0)
+}
+
+#[test]
+fn volumes_are_backed_up_at_one_instant() -> Result<()> {
+    play("volume_backups", 1)
+}
+
+#[test]
+fn volumes_are_moved_cloned_restored_and_recovered() -> Result<()> {
+    play("volume_moves", 1)
+}
+
+#[test]
 fn volumes_of_a_driver_are_attached_staged_published_expanded_and_released() -> Result<()> {
     play("storage", 1)
 }
