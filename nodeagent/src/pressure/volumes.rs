@@ -90,10 +90,10 @@ impl Census<'_> {
             let writers = claim.and_then(|claim| writers.get(claim)).map_or(&[][..], Vec::as_slice);
             let (pause, factor) = match self.measured.get(place) {
                 _ if !writers.is_empty() && is_short() => (MEASURE_SHORT, 3),
-                Some(last) if !last.is_known => (MEASURE_USED, 100),
+                Some(last) if !last.is_known => (MEASURE_USED, 30),
                 Some(last) if writers.is_empty() && !last.had_writers => (MEASURE_IDLE, 0),
                 Some(last) if !last.had_writers => (Duration::ZERO, 0),
-                _ => (MEASURE_USED, 100),
+                _ => (MEASURE_USED, 30),
             };
             if self.measured.get(place).is_some_and(|last| last.at.elapsed() < pause.max(last.took * factor))
             {

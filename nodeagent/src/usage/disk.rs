@@ -126,7 +126,9 @@ struct Counter {
 
 impl Visitor for Counter {
     fn enter(&mut self, found: &WalkEntry<'_>) -> io::Result<bool> {
-        if *self.device.get_or_insert(found.stat.st_dev) != found.stat.st_dev {
+        // In an overlay of two file systems, the files have other device numbers than their directories.
+        let is_directory = rustix::fs::FileType::from_raw_mode(found.stat.st_mode).is_dir();
+        if *self.device.get_or_insert(found.stat.st_dev) != found.stat.st_dev && is_directory {
             return Ok(false);
         }
         self.size = self.size.plus(Size { bytes: found.stat.st_blocks.unsigned_abs() * 512, inodes: 1 });

@@ -61,7 +61,7 @@ pub struct Listed {
 pub struct ListedImage {
     /// The size of its volume.
     pub size: u64,
-    /// The bytes that are not allocated, because it has been deleted before.
+    /// The bytes that are not allocated, because it has been deleted before or fstrim has run.
     pub holes: u64,
 }
 
@@ -204,9 +204,9 @@ impl CopyLock<'_> {
         if missing == 0 {
             return Ok(());
         }
-        // Filling small holes matters more than the distance to the threshold.
-        let is_small = length <= present && missing <= geometry::MIB;
-        let _room = self.make_room(if is_small { 0 } else { missing }).await?;
+        // Filling the holes of an image in use matters more than the distance to the threshold.
+        let is_urgent = length <= present && (missing <= geometry::MIB || self.directory.is_mounted());
+        let _room = self.make_room(if is_urgent { 0 } else { missing }).await?;
         self.run(move |copy| copy.allocate(length)).await
     }
 
@@ -217,10 +217,19 @@ impl CopyLock<'_> {
         }
         let gauge = Gauge::new(self.shared).await;
         let guard = self.shared.locks.lock(ALLOCATION).await;
-        let is_short = |freed: u64| {
+        // The holes that fstrim has made in mounted images are filled with the next sweep.
+        let is_mounted = |copy: &&Listed| directory(Path::new(""), copy.place.clone()).is_mounted();
+        let holes: u64 = list()
+            .unwrap_or_default()
+            .iter()
+            .filter(is_mounted)
+            .filter_map(|copy| Some(copy.image?.holes))
+            .sum();
+        let room = |freed: u64| {
             let room = gauge.read();
-            Room { available: room.available + freed, ..room }.spare() < bytes
+            Room { available: (room.available + freed).saturating_sub(holes), ..room }
         };
+        let is_short = |freed: u64| room(freed).spare() < bytes;
         if is_short(0) {
             let held = deleted::on_disk(|root| Ok(root.deleted()?.iter().map(deleted::bytes).sum())).await;
             if !is_short(held.unwrap_or(0))
@@ -230,7 +239,7 @@ impl CopyLock<'_> {
                 tracing::warn!(%error, "failed to remove the data of deleted volumes");
             }
         }
-        let room = gauge.read();
+        let room = room(0);
         if room.spare() < bytes {
             return Err(
                 CopyError::NoRoom { needed: bytes, available: room.available, kept: room.kept() }.into()
@@ -240,8 +249,7 @@ impl CopyLock<'_> {
     }
 
     async fn lease(&self) -> Result<Opened, VolumeError> {
-        // Several workers may use the spare space at a time.
-        let bytes = Gauge::new(self.shared).await.read().spare() / 2;
+        let bytes = Gauge::new(self.shared).await.read().scratch();
         self.run(move |copy| copy.lease(bytes)).await
     }
 

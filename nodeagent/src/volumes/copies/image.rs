@@ -159,28 +159,20 @@ impl Image {
         self.tune()
     }
 
-    /// Keeps fstrim and ext4 from punching holes. Where /sys is read-only, the periodic allocation fills them again.
+    /// Keeps ext4 from clearing small extents, which a loop device does by punching holes.
+    ///
+    /// Discards stay possible, and the sweep fills the holes that fstrim makes. Setting `discard_max_bytes` to 0 cannot be
+    /// undone, and would apply to all later users of the device.
     fn tune(&self) -> Result<(), VolumeError> {
-        let name = self.device_name()?;
-        let _ = fs::write(format!("/sys/block/{name}/queue/discard_max_bytes"), "0");
-        let _ = fs::write(format!("/sys/fs/ext4/{name}/extent_max_zeroout_kb"), "0");
-        Ok(())
-    }
-
-    /// The limit of a loop device outlives its file, and the next user of the device may need discards.
-    fn permit_discards(&self) -> Result<(), VolumeError> {
-        let queue = Path::new("/sys/block").join(self.device_name()?).join("queue");
-        let _ = fs::read(queue.join("discard_max_hw_bytes"))
-            .and_then(|limit| fs::write(queue.join("discard_max_bytes"), limit));
+        let _ = fs::write(format!("/sys/fs/ext4/{}/extent_max_zeroout_kb", self.device_name()?), "0");
         Ok(())
     }
 
     /// Unmounts the image, unless a process has one of its files open. Returns whether it is unmounted.
     pub(super) fn unmount(&self) -> Result<bool, VolumeError> {
         if is_mounted(self.directory()) {
-            self.permit_discards()?;
             match rustix::mount::unmount(&self.point, UnmountFlags::NOFOLLOW) {
-                Err(Errno::BUSY) => return self.tune().map(|()| false),
+                Err(Errno::BUSY) => return Ok(false),
                 other => other.map_err(VolumeError::io("unmount", &self.point))?,
             }
         }
@@ -192,7 +184,6 @@ impl Image {
     /// Unmounts the image in any case. Open files stay usable.
     pub(super) fn detach(&self) -> Result<(), VolumeError> {
         if !self.unmount()? {
-            self.permit_discards()?;
             mounts::detach(&self.point).map_err(VolumeError::io("unmount", &self.point))?;
             let _ = fs::remove_dir(&self.point);
         }
@@ -204,7 +195,6 @@ impl Image {
         self.mount()?;
         // Blocks count as free only after their release is in the journal.
         let _ = File::open(&self.point).map(rustix::fs::syncfs);
-        self.permit_discards()?;
         self.run("fstrim", "", &[self.point.as_ref()]).map_err(CopyError::from)?;
         Ok(())
     }

@@ -13,6 +13,9 @@ use crate::usage::disk::{FileSystem, file_system};
 /// The free space that a store needs to accept writes: 64 MiB for its reserve, 32 MiB more, and some files of its log.
 pub const STORE_BYTES: u64 = 128 * MIB;
 
+/// The most scratch space that a worker gets from what images leave free.
+const SCRATCH_BYTES: u64 = 256 * MIB;
+
 /// The disk with the volumes at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
@@ -58,9 +61,15 @@ impl Room {
         self.threshold.saturating_add(STORE_BYTES.max(self.capacity / 100))
     }
 
-    /// What images and scratch files may take.
+    /// What images may take.
     pub fn spare(self) -> u64 {
         self.available.saturating_sub(self.kept())
+    }
+
+    /// What one worker may write for a short time. Backups must continue on a disk whose room the images have taken.
+    pub fn scratch(self) -> u64 {
+        let margin = self.available.saturating_sub(self.threshold.max(STORE_BYTES / 2));
+        (self.spare() / 2).max((margin / 4).min(SCRATCH_BYTES))
     }
 
     /// Whether the node is about to evict pods, or a store on this disk to refuse writes.
@@ -88,16 +97,20 @@ mod tests {
     #[test]
     fn images_stay_away_from_the_threshold_and_from_the_space_of_the_store() {
         // The capacity, the threshold and the free space in MiB.
-        for (capacity, threshold, available, spare, is_short) in [
-            (400, 60, 300, 112, false),
-            (400, 0, 128, 0, false),
-            (400, 0, 127, 0, true),
-            (100_000, 10_000, 50_000, 39_000, false),
-            (100_000, 10_000, 9_999, 0, true),
+        for (capacity, threshold, available, spare, scratch, is_short) in [
+            (400, 60, 300, 112, 60, false),
+            (400, 0, 128, 0, 16, false),
+            (400, 0, 127, 0, 15, true),
+            (100_000, 10_000, 50_000, 39_000, 19_500, false),
+            (100_000, 10_000, 9_999, 0, 0, true),
         ] {
             let room =
                 Room { available: available * MIB, threshold: threshold * MIB, capacity: capacity * MIB };
-            assert_eq!((room.spare() / MIB, room.is_short()), (spare, is_short), "{room:?}");
+            assert_eq!(
+                (room.spare() / MIB, room.scratch() / MIB, room.is_short()),
+                (spare, scratch, is_short),
+                "{room:?}"
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Copies in a temporary directory, with real loop devices and file systems.
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::process::Command;
 
@@ -87,16 +87,18 @@ fn an_image_holds_its_size_and_little_more_and_grows() {
 }
 
 #[test]
-fn fstrim_frees_nothing_but_a_deleted_image_keeps_only_its_files() {
+fn a_deleted_image_keeps_only_its_files_and_is_allocated_again_when_it_returns() {
     let Some(one) = Fixture::new(Some(Format::Ext4), 100, Stage::Served) else { return };
     one.write();
-    Command::new("fstrim").arg(one.copy.path().join("mount")).output().unwrap();
     assert!(!one.has_holes());
+    let device = one.copy.files().metadata().unwrap().dev();
+    let limit = format!("/sys/dev/block/7:{}/queue/discard_max_bytes", rustix::fs::minor(device));
+    let has_discards = fs::read_to_string(limit).unwrap().trim() != "0";
 
     let volume = json!({"spec": {"claimRef": {"uid": "a"}}});
     one.copy.set_aside(&volume, 5).unwrap();
     let deleted = one.copy.root.join(".deleted.pvc-a_first.a.5");
-    assert!(image::extent(&deleted).unwrap().1 < 20 * MIB);
+    assert_eq!(image::extent(&deleted).unwrap().1 < 20 * MIB, has_discards);
     assert!(!deleted.join("mount").exists());
 
     assert!(one.copy.root().take_back("pvc-a_first", &volume).unwrap());
