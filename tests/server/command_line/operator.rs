@@ -38,6 +38,7 @@ async fn commands_find_their_cluster_and_give_advice_that_works() -> Result<()> 
     // The port was a flag of the server.
     servers.run("backup create copy --data-dir s3", 0)?;
     an_administrator_needs_no_file_of_a_server(&servers)?;
+    the_claims_of_a_lost_node_are_named(&servers).await?;
     kubeconfigs_are_merged_and_run_plugins(&servers).await?;
     advice_follows_the_quorum(&mut servers).await
 }
@@ -69,6 +70,46 @@ fn an_administrator_needs_no_file_of_a_server(servers: &Servers) -> Result<()> {
         let said = admin(words, 8)?;
         ensure!(said.contains("needs the files of a server"), "{words}: {said}");
     }
+    Ok(())
+}
+
+/// The pods of such claims stay pending for ever. One volume is built in, and one was created by hand.
+async fn the_claims_of_a_lost_node_are_named(servers: &Servers) -> Result<()> {
+    let last = json!({
+        "time": "2020-01-01T00:00:00Z", "destination": "/b", "server": "s1", "isOnSameHost": false, "pauseMs": 7, "bytes": 1,
+    });
+    let own = json!({
+        "pv.kubernetes.io/provisioned-by": "kontiki.local/directory", "kontiki.local/backup": json!({"last": last}).to_string(),
+    });
+    for (name, annotations) in [("pvc-orders", own), ("by-hand", json!({}))] {
+        let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Mi"}));
+        let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["burnt"]}]});
+        let volume = json!({
+            "accessModes": modes, "capacity": size, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+            "local": {"path": format!("/var/lib/kontiki/volumes/{name}_first/mount/data")},
+        });
+        let claim = json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": name, "storageClassName": ""});
+        for (path, spec, annotations) in [
+            ("/api/v1/persistentvolumes", volume, annotations),
+            ("/api/v1/namespaces/default/persistentvolumeclaims", claim, json!({})),
+        ] {
+            let object = json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec});
+            servers.all[0].must(Method::POST, path, Some(&object)).await?;
+        }
+    }
+    let advice = "kontiki volume recover --from-node burnt --kubeconfig s1.kubeconfig";
+    until("the status names both claims", async || {
+        let said = servers.run("status --kubeconfig s1.kubeconfig", 0)?;
+        let parts = ["default/pvc-orders (backup ", advice, "default/by-hand (on burnt)"];
+        ensure!(parts.iter().all(|part| said.contains(part)), "{said}");
+        Ok(true)
+    })
+    .await?;
+    let listed = servers.run("volume list --kubeconfig s1.kubeconfig", 0)?;
+    ensure!(
+        ["by-hand", "1.0 MiB", "burnt", "d ago, paused 7 ms"].iter().all(|part| listed.contains(part)),
+        "{listed}"
+    );
     Ok(())
 }
 
