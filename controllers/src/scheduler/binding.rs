@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use api_objects::directories::annotation;
 use api_objects::provisioning::SELECTED_NODE;
+use json_tree::Value;
 use runtime::{View as _, failure};
 
 use super::Scheduler;
@@ -50,7 +51,15 @@ impl Scheduler {
             plan::annotate(&mut wanted, SELECTED_NODE, node);
             let metadata = claim.metadata();
             let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
-            return self.client.update(&resources::CLAIMS, place, &wanted).await.map(drop);
+            let Err(error) = self.client.update(&resources::CLAIMS, place, &wanted).await else {
+                return Ok(());
+            };
+            if !failure::is_conflict(&error) {
+                return Err(error);
+            }
+            // Another pod of a shared claim may have made the same request.
+            let present: Value = self.client.get(&resources::CLAIMS, place.0, place.1).await?;
+            return if annotation(&present, SELECTED_NODE) == Some(node) { Ok(()) } else { Err(error) };
         };
         match plan::volume_side(&volume.tree, &claim.tree) {
             Some(bound) => {
