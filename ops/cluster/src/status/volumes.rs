@@ -267,7 +267,9 @@ fn claim(volume: &Value) -> String {
 
 fn with_backup(volume: &Value, now: Timestamp) -> String {
     let backup = Status::of(volume).last.map_or("no backup".to_owned(), |last| {
-        let place = if last.is_on_same_host { ", on the same host" } else { "" };
+        // The volume may have been moved since.
+        let is_here = last.is_on_same_host && last.server == directories::hostname(volume);
+        let place = if is_here { ", on the same host" } else { "" };
         format!("backup {} old{place}", age(last.time, now))
     });
     format!("{} ({backup})", claim(volume))
