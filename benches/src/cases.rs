@@ -9,6 +9,7 @@ mod network;
 mod scheduler;
 mod slices;
 mod start;
+mod volumes;
 mod watch;
 mod writes;
 
@@ -43,6 +44,10 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
         .await;
         case(table, options, &network::CASES, async |table| network::run(options, table).await).await;
         scheduler::run(options, None, table).await;
+        for volume in volumes::VOLUMES {
+            case(table, options, &[volume.0], async |table| volumes::backups(options, table, volume).await)
+                .await;
+        }
     }
     if !LOADS.iter().any(|name| options.wants(name)) {
         return Ok(());

@@ -50,6 +50,9 @@ pub(crate) struct Options {
     /// Number of runs of both builds.
     #[arg(long, requires = "old", default_value = "5")]
     runs: NonZeroUsize,
+    /// Size of the volumes of the cases `backup`, in percent of 2 GB and of 200,000 files.
+    #[arg(long, env = "VOLUME_PERCENT", default_value = "100")]
+    volume_percent: usize,
     #[command(flatten)]
     size: scale::Size,
     #[arg(skip)]

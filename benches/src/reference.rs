@@ -6,6 +6,9 @@ const STATUS: Option<f64> = Some(0.2);
 const GET: Option<f64> = Some(0.035);
 const LIST: Option<f64> = Some(20.0);
 const WATCH: Option<f64> = Some(0.018);
+/// Relative to restic.
+const BACKUP_CPU: Option<f64> = Some(1.2);
+const BACKUP_RSS: Option<f64> = Some(300.0);
 
 /// Case, clients (0: does not apply), upstream's value, rate and delay, and the target. The load was measured on two
 /// machines; these are the better results, from the less busy one.
@@ -43,6 +46,14 @@ const ROWS: &[Row] = &[
     ("dns_cached_name", 0, "", "", "", Some(50.0)),
     ("definition_served", 0, "", "", "", Some(100.0)),
     ("definition_rss", 0, "", "", "", Some(60.0)),
+    ("backup_2gb_first", 0, "", "", "", BACKUP_CPU),
+    ("backup_2gb_first_rss", 0, "", "", "", BACKUP_RSS),
+    ("backup_2gb_next", 0, "", "", "", BACKUP_CPU),
+    ("backup_2gb_next_rss", 0, "", "", "", BACKUP_RSS),
+    ("backup_small_first", 0, "", "", "", BACKUP_CPU),
+    ("backup_small_first_rss", 0, "", "", "", BACKUP_RSS),
+    ("backup_small_next", 0, "", "", "", BACKUP_CPU),
+    ("backup_small_next_rss", 0, "", "", "", BACKUP_RSS),
 ];
 
 /// The recorded value, rate and delay of upstream for a row, and our target.
