@@ -85,7 +85,7 @@ async fn connect(context: &Context, node: &str) -> Result<NodeStream, Error> {
     stream.map_err(|error| unreachable(node, error))
 }
 
-fn begin(
+pub(crate) fn begin(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     node: &str,
     order: Order,

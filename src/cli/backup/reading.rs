@@ -30,7 +30,7 @@ impl VolumeBackups<'_> {
     /// A table with a row for each volume, after an empty line; nothing without volumes. Without the password, the times are
     /// those of the files.
     pub(super) async fn summary(&self) -> Result<String, Failure> {
-        let repositories = Destination::new(self.dir).repositories().await?;
+        let repositories = self.repositories().await?;
         if repositories.is_empty() {
             return Ok(String::new());
         }
@@ -59,7 +59,7 @@ impl VolumeBackups<'_> {
 
     /// Each backup of each volume.
     pub(super) async fn list(&self) -> CommandOutput {
-        let repositories = Destination::new(self.dir).repositories().await?;
+        let repositories = self.repositories().await?;
         let password = if repositories.is_empty() { None } else { self.password().await };
         let (mut listed, mut rows, mut unread) = (Vec::new(), Vec::new(), None);
         for repository in &repositories {
@@ -100,7 +100,7 @@ impl VolumeBackups<'_> {
     /// Reads the data of all volumes, given the objects of a backup in the same directory. Each line of the text begins with a
     /// line break.
     pub(super) async fn verify(&self, view: &View, progress: &Progress) -> CommandOutput {
-        let repositories = Destination::new(self.dir).repositories().await?;
+        let repositories = self.repositories().await?;
         let keyring = match self.keys {
             Some(keys) => Some(keys.keyring()?),
             None if repositories.is_empty() => None,
@@ -144,7 +144,7 @@ impl VolumeBackups<'_> {
     fn absent(&self, state: &State, checked: &[Checked]) -> Result<String, Failure> {
         let mut text = String::new();
         for volume in Volume::all(state) {
-            let is_here = checked.iter().any(|one| one.volume == volume.name && one.backups > 0);
+            let is_here = checked.iter().any(|one| one.volume == volume.name);
             let Some(last) = volume.status().last.filter(|_| !is_here) else { continue };
             let (label, place) = (volume.label(), &last.destination);
             if backups::is_shared(self.dir) && Path::new(place) == self.dir {
@@ -160,6 +160,17 @@ impl VolumeBackups<'_> {
             text += &format!("\nnot checked: {label}, which server {} has backed up to {place}", last.server);
         }
         Ok(text)
+    }
+
+    /// The repositories that have a backup.
+    async fn repositories(&self) -> Result<Vec<Repository>, Failure> {
+        let mut found = Vec::new();
+        for repository in Destination::new(self.dir).repositories().await? {
+            if !repository.backup_files().await?.is_empty() {
+                found.push(repository);
+            }
+        }
+        Ok(found)
     }
 
     /// The password from the keys or from a running cluster.

@@ -15,9 +15,10 @@ use volume_data::jobs::{PRUNE_GRACE, Task};
 use volume_data::orders::Snapshot;
 
 use super::password::Password;
-use super::repository::{Destination, Repository, SNAPSHOTS};
+use super::repository::{DELETED, Destination, Repository, SNAPSHOTS};
 use super::retention::{self, Candidate, Use};
-use super::{Kind, coverage, plan};
+use super::tags::Kind;
+use super::{coverage, plan};
 use crate::context::{Context, Server};
 use crate::inventory::{State, VOLUMES, Volume};
 
@@ -27,6 +28,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(15);
 const PAUSE_MAX: Duration = Duration::from_hours(24);
 /// A server that restarts often still cleans up.
 const FIRST_PAUSE_MAX: Duration = Duration::from_mins(30);
+const NOTE: &[u8] = b"The volume is deleted. Kontiki removes its scheduled backups after the kept time.\n";
 
 /// When this process last marked the unused data of a repository; `None` once that data is deleted too.
 type Marked = BTreeMap<String, Option<Instant>>;
@@ -114,13 +116,11 @@ impl Sweep<'_> {
         }
         let _turn = self.context.turns.take(vec![name.clone()]).await;
         let Some(usage) = self.usage(&self.context.current().await?, name) else { return Ok(()) };
+        let usage = self.after_deletion(repository, usage).await?;
         let files = repository.backup_files().await?;
-        if (usage != Use::Orphaned || !files.is_empty())
-            && files.iter().all(|file| file.modified >= self.horizon)
-        {
+        if usage != Use::Orphaned && files.iter().all(|file| file.modified >= self.horizon) {
             return Ok(());
         }
-        // This fails for the repository of another cluster.
         let snapshots = repository.execute(&self.password, Task::Snapshots).await?.snapshots;
         let written: BTreeMap<String, Timestamp> =
             files.into_iter().map(|file| (file.path, file.modified)).collect();
@@ -132,28 +132,46 @@ impl Sweep<'_> {
         let forget =
             retention::expired(scheduled.map(candidate).collect(), usage, self.schedule.keep, self.horizon);
         if usage == Use::Orphaned && forget.len() == written.len() && forget.len() == snapshots.len() {
-            return self.remove(repository, forget.is_empty()).await;
+            return self.remove(repository).await;
         }
         let is_ripe = |at: Instant| at.elapsed() > PRUNE_GRACE;
-        let next = match marked.get(name) {
-            Some(at) if forget.is_empty() && !at.is_some_and(is_ripe) => return Ok(()),
-            Some(_) if forget.is_empty() => None,
-            _ => Some(()),
-        };
-        let count = forget.len();
+        let is_finishing = forget.is_empty() && marked.contains_key(name);
+        if is_finishing && !marked[name].is_some_and(is_ripe) {
+            return Ok(());
+        }
+        let removed = forget.len();
         repository.execute(&self.password, Task::Prune { forget, grace: PRUNE_GRACE }).await?;
-        marked.insert(name.clone(), next.map(|()| Instant::now()));
-        tracing::info!(volume = name, count, "removed old backups of a volume");
+        marked.insert(name.clone(), (!is_finishing).then(Instant::now));
+        tracing::info!(volume = name, removed, "cleaned up the backups of a volume");
         Ok(())
     }
 
-    /// Removes the repository of a deleted volume. Without a configuration, it has not shown that the password opens it.
-    async fn remove(&self, repository: &Repository, is_empty: bool) -> Result<(), Failure> {
-        let files = repository.files().await?;
-        let is_new = is_empty && files.iter().any(|file| file.modified >= self.horizon);
-        let is_opened = files.is_empty() || files.iter().any(|file| file.path == "config");
-        let is_gone = self.context.current().await?.find(VOLUMES, "", &repository.volume).is_none();
-        if is_gone && is_opened && !is_new {
+    /// The last backup of a deleted volume has the data for all times up to the deletion, however old it is. So the repository
+    /// notes when the volume was found missing, and is only a former one until that time has expired.
+    async fn after_deletion(&self, repository: &Repository, usage: Use) -> Result<Use, Failure> {
+        let note = repository.with_tree(|tree| tree.list(DELETED)).await?.pop();
+        match (usage, note) {
+            (Use::Orphaned, Some(note)) if note.modified < self.horizon => return Ok(usage),
+            (Use::Orphaned, Some(_)) => {}
+            (Use::Orphaned, None) => {
+                // Some object stores keep listing a folder that has no files.
+                if repository.files().await?.iter().any(|file| file.path == "config") {
+                    // This fails for the repository of another cluster.
+                    repository.execute(&self.password, Task::Snapshots).await?;
+                    repository.with_tree(|tree| tree.put(&format!("{DELETED}/note"), NOTE)).await?;
+                }
+            }
+            (_, Some(note)) => {
+                return repository.with_tree(move |tree| tree.remove(&note.path)).await.map(|()| usage);
+            }
+            (_, None) => return Ok(usage),
+        }
+        Ok(Use::Former)
+    }
+
+    /// The volume may have come back while the snapshots were read.
+    async fn remove(&self, repository: &Repository) -> Result<(), Failure> {
+        if self.context.current().await?.find(VOLUMES, "", &repository.volume).is_none() {
             repository.remove().await?;
             tracing::info!(volume = repository.volume, "removed the backups of a deleted volume");
         }

@@ -3,7 +3,7 @@
 use api_objects::volume_backups::Completed;
 use values::metrics::{Text, label};
 
-use super::coverage;
+use super::{coverage, repository};
 use crate::inventory::{State, Volume};
 
 /// The name of a gauge after its prefix, its help, and its value for the last backup.
@@ -21,7 +21,7 @@ const OF_LAST: [Gauge; 2] = [
 
 /// Adds the volumes that the schedule backs up to a page.
 pub fn write_metrics(state: &State, out: &mut Text) {
-    if super::destination(state).is_none() {
+    if repository::destination(state).is_none() {
         return;
     }
     let setting = coverage::setting(state);

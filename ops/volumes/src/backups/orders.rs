@@ -6,15 +6,19 @@ use api_objects::volume_backups::{Completed, Status};
 use command::failure::{Code, Failure};
 use futures::future::BoxFuture;
 use runtime::Severity;
-use volume_data::orders::{BackupSource, Order, Outcome, Snapshot, Target};
+use volume_data::orders::{BackupSource, Order, Outcome, Progress, Snapshot, Target};
 use volume_data::server::{self, Rights};
 
 use super::password::Password;
-use super::repository::{Destination, Repository};
-use super::{Kind, OnProgress, coverage, plan, status};
+use super::repository::{self, Destination, Repository};
+use super::tags::{Kind, tags};
+use super::{coverage, plan, status};
 use crate::context::Context;
 use crate::inventory::{Node, State, Volume};
 use crate::nodes;
+
+/// Receives the progress of a backup or a restore.
+pub type OnProgress<'a> = &'a (dyn Fn(Progress) + Send + Sync);
 
 /// One backup of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +51,15 @@ pub fn back_up<'a>(
         let source = |volume: &Volume| BackupSource {
             place: volume.place.clone(),
             key: password.key(&volume.name),
-            tags: [tags(volume, &node, kind), group.iter().filter(|other| other.name != volume.name).map(|other| format!("with={}", other.name)).collect()].concat(),
+            tags: [
+                tags(volume, &node, kind),
+                group
+                    .iter()
+                    .filter(|other| other.name != volume.name)
+                    .map(|other| format!("with={}", other.name))
+                    .collect(),
+            ]
+            .concat(),
         };
         let order = Order::Backup(group.iter().map(source).collect());
         let outcome = serve(context, (&node, order), (&repositories, Rights::Append), progress).await?;
@@ -57,7 +69,7 @@ pub fn back_up<'a>(
         for warning in &outcome.warnings {
             context.event(first, Severity::Warning, "BackupWarning", status::shortened(warning));
         }
-        if super::destination(&context.state()).is_none_or(|scheduled| scheduled == destination) {
+        if repository::destination(&context.state()).is_none_or(|scheduled| scheduled == destination) {
             record(context, (group, &node), destination, &outcome).await;
         }
         Ok(outcome)
@@ -136,12 +148,6 @@ async fn prepare(context: &Context, repositories: &[Repository]) -> Result<Passw
         repository.prepare(&password).await?;
     }
     Ok(password)
-}
-
-fn tags(volume: &Volume, node: &str, kind: Kind) -> Vec<String> {
-    let named = [("namespace", &*volume.namespace), ("claim", &*volume.claim), ("node", node)];
-    let named = named.into_iter().chain(volume.place.copy.as_deref().map(|copy| ("copy", copy)));
-    named.map(|(name, value)| format!("{name}={value}")).chain([kind.tag().to_owned()]).collect()
 }
 
 async fn serve(

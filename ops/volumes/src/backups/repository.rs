@@ -12,6 +12,7 @@ use command::machine;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::files::is_url;
 use kontiki_backup::folder::failed;
+use kontiki_backup::schedule::Schedule;
 use kontiki_backup::tree::{Listed, Tree, UNFINISHED};
 use rustix::fs::StatFs;
 use volume_data::jobs::Task;
@@ -20,11 +21,14 @@ use volume_data::server;
 use volume_data::storage::{self, Storage};
 
 use super::password::Password;
+use crate::inventory::State;
 
 /// The folder of the repositories in a destination.
 const FOLDER: &str = "volumes";
 /// The folder of a repository with one file for each backup.
 pub(super) const SNAPSHOTS: &str = "snapshots";
+/// The folder of a repository with the note that its volume is deleted. restic ignores it.
+pub(super) const DELETED: &str = "deleted";
 /// Backups of volumes leave a twentieth of a file system free, and at most this. The store and the backups of its objects may be
 /// on the same disk, and the removal of old backups needs room too.
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
@@ -50,6 +54,16 @@ pub struct Repository {
 struct Files {
     tree: Tree,
     keeps_reserve: bool,
+}
+
+/// The directory or URL of the schedule.
+pub fn destination(state: &State) -> Option<PathBuf> {
+    Some(Schedule::of(state).ok()??.directory)
+}
+
+/// Whether all servers are sure to see the same files in a destination.
+pub fn is_shared(destination: &Path) -> bool {
+    is_url(destination)
 }
 
 impl Destination {
@@ -142,7 +156,9 @@ impl Repository {
             for folder in [SNAPSHOTS, "index", "data", "locks", UNFINISHED, "keys"] {
                 tree.list(folder)?.iter().try_for_each(|file| tree.remove(&file.path))?;
             }
-            tree.remove("config").and_then(|()| tree.remove_empty())
+            tree.remove("config")?;
+            tree.list(DELETED)?.iter().try_for_each(|file| tree.remove(&file.path))?;
+            tree.remove_empty()
         })
         .await
     }

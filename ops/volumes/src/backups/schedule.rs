@@ -21,7 +21,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::plan::{self, Past};
 use super::queue::{Due, Queue};
-use super::{Kind, coverage, orders, status};
+use super::tags::Kind;
+use super::{coverage, orders, repository, status};
 use crate::context::Context;
 use crate::inventory::{self, CLAIMS, Node, State, VOLUMES, Volume};
 
@@ -127,7 +128,7 @@ impl Scheduler<'_> {
 
     fn on_configuration(&mut self) {
         let state = self.context.state();
-        let destination = super::destination(&state);
+        let destination = repository::destination(&state);
         if destination != self.destination {
             for running in self.running.values() {
                 running.cancel.cancel();
@@ -277,7 +278,7 @@ impl Scheduler<'_> {
         let mut lasts = group.iter().filter_map(|one| one.status().last);
         let last = lasts.find(|last| self.destination.as_deref() == Some(last.destination.as_ref()));
         let is_directory =
-            self.destination.as_deref().is_some_and(|destination| !super::is_shared(destination));
+            self.destination.as_deref().is_some_and(|destination| !repository::is_shared(destination));
         let avoided = Node::of_host(state, &volume.hostname).filter(|_| is_directory).map(|node| node.name);
         let servers = self.context.servers();
         let last = last.as_ref().map(|last| &*last.server);

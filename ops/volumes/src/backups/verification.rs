@@ -28,7 +28,7 @@ impl Repository {
     /// Reads all data. Without a password, a missing file is not noticed.
     pub async fn verify(&self, password: Option<&Password>) -> Result<Checked, Failure> {
         let backups = self.backup_files().await?.len();
-        let damage = match password.filter(|_| backups > 0) {
+        let damage = match password {
             Some(password) => {
                 let keys = self.with_tree(|tree| damage(tree, &["keys"])).await?;
                 keys.or(self.execute(password, Task::Verify).await.err().map(|failure| failure.summary()))
