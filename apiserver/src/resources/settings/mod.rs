@@ -258,6 +258,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn values_of_volumes_are_checked() {
+        for (name, value, is_valid) in [
+            ("sized-volumes", "true", true),
+            ("sized-volumes", "yes", false),
+            ("volume-backup-interval", "1m", true),
+            ("volume-backup-interval", "never", true),
+            ("volume-backup-interval", "59s", false),
+            ("volume-backup-interval", "0", false),
+        ] {
+            assert_eq!(check_setting(name, value).is_ok(), is_valid, "{name}={value}");
+        }
+    }
+
+    #[test]
     fn values_are_checked() {
         let mut settings = Settings::of(&View::default());
         assert_eq!(settings.history, Retention { age: Duration::from_secs(7 * 86_400), bytes: 1 << 30 });
@@ -321,12 +335,6 @@ mod tests {
                 false,
             ),
             ("required-quotas", "pods", false),
-            ("sized-volumes", "true", true),
-            ("sized-volumes", "yes", false),
-            ("volume-backup-interval", "1m", true),
-            ("volume-backup-interval", "never", true),
-            ("volume-backup-interval", "59s", false),
-            ("volume-backup-interval", "0", false),
             ("tolerate-not-ready", "0", true),
             ("tolerate-not-ready", "-1", false),
             ("tolerate-unreachable", "5m", false),
