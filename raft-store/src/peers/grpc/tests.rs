@@ -9,6 +9,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tracing::span::{Attributes, Id, Record};
 
 use super::{Grpc, PEER_NAME, serve};
 use crate::past::{Retention, Scope};
@@ -197,4 +198,58 @@ async fn a_member_of_another_cluster_is_refused() {
     let error = reply.expect_err("it is of another cluster");
     assert!(error.reason.contains("cluster"), "{error}");
     assert!(!error.may_have_arrived);
+}
+
+/// Panics in the warning about too many connections, which the accept loop logs while it holds the lock of its connections.
+struct PanickingLog;
+
+impl tracing::Subscriber for PanickingLog {
+    fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
+        metadata.target() == "listener::connections"
+    }
+
+    fn event(&self, _: &tracing::Event<'_>) {
+        panic!("an injected fault");
+    }
+
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        Id::from_u64(1)
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+    fn enter(&self, _: &Id) {}
+    fn exit(&self, _: &Id) {}
+}
+
+#[tokio::test]
+async fn a_panic_of_the_accept_loop_reaches_the_caller_which_serves_the_same_port_again() {
+    // No other test of this program opens so many connections.
+    tracing::subscriber::set_global_default(PanickingLog).expect("no other test has a log");
+    let authority = Authority::new();
+    let member = start(&authority, 1, Begin::NewCluster).await;
+    let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    socket.set_nonblocking(true).expect("a socket");
+    let address = socket.local_addr().expect("bound").to_string();
+    let attempt = || {
+        let listener = TcpListener::from_std(socket.try_clone().expect("a socket")).expect("a runtime");
+        tokio::spawn(serve(member.store.clone(), listener, authority.server(), member.stop.clone()))
+    };
+    let (first, mut silent) = (attempt(), Vec::new());
+    while !first.is_finished() {
+        assert!(silent.len() < 400, "the loop has not panicked");
+        silent.push(tokio::net::TcpStream::connect(&address).await.expect("the port is open"));
+        tokio::time::sleep(Duration::from_millis(if silent.len() > 256 { 200 } else { 0 })).await;
+    }
+    assert!(first.await.is_err_and(|error| error.is_panic()));
+    drop(silent);
+    let second = attempt();
+    let (newcomer, way) = (start(&authority, 2, Begin::Join).await, Grpc::new(authority.client(&authority)));
+    let reply = way.call(MemberId(1), &address, admission(2, &newcomer.address)).await;
+    assert!(matches!(&reply, Ok(crate::peers::PeerReply::Admit(reply)) if reply.admitted), "{reply:?}");
+    assert!(!second.is_finished());
+    for running in [&newcomer, &member] {
+        running.store.shutdown().await;
+        running.stop.cancel();
+    }
 }
