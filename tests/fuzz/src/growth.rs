@@ -32,6 +32,7 @@ pub use peak_alloc::PeakAlloc;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::mutate::Numbers;
+pub use traffic::many_groups;
 
 /// Half the stack of the server's threads.
 const STACK_BYTES: usize = 1 << 20;

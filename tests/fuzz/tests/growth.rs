@@ -6,7 +6,7 @@
 use std::panic::catch_unwind;
 use std::time::{Duration, Instant};
 
-use fuzz::growth::{GENERATORS, PeakAlloc};
+use fuzz::growth::{GENERATORS, PeakAlloc, many_groups};
 use fuzz::mutate::Numbers;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
@@ -43,4 +43,7 @@ fn no_input_costs_more_than_its_size_and_the_limits_allow() {
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
+    if from_env::<usize>("KONTIKI_FUZZ_FILL").is_none() && wanted.is_none_or(|wanted| wanted == "traffic") {
+        many_groups();
+    }
 }

@@ -6,12 +6,14 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::LazyLock;
 
 use json_tree::json;
 use netproxy::model::{INGRESS_NAMESPACE, OpenRanges, Range};
 use schema::{Tree, decode};
 use tokio_util::sync::CancellationToken;
+use values::patterns::MatchBudget;
 
 use super::definitions::DEFINITIONS;
 use super::server::{JSON, PATIENCE, Server, until};
@@ -34,13 +36,20 @@ struct Cluster {
     gateway_port: u16,
 }
 
+/// An Ingress or an HTTPRoute with its patterns, and the text of its requests.
+struct Input {
+    name: String,
+    sources: Vec<String>,
+    is_route: bool,
+    object: Tree,
+    text: String,
+}
+
 /// Stores an Ingress or an HTTPRoute, waits until the proxy has it, and sends a text in each part of a request that rules examine.
 pub(super) fn traffic(numbers: &mut Numbers) {
-    let (name, sources) = (format!("t{}", numbers.below(usize::MAX)), patterns::sources(numbers));
-    let (collection, port, object) = match numbers.below(3) {
-        0 => (ROUTES, CLUSTER.gateway_port, route(&name, &sources, numbers)),
-        _ => (INGRESSES, CLUSTER.ingress_port, ingress(&name, &sources, annotations(numbers))),
-    };
+    let Input { name, is_route, object, text, .. } = Input::of(numbers);
+    let (collection, port) =
+        if is_route { (ROUTES, CLUSTER.gateway_port) } else { (INGRESSES, CLUSTER.ingress_port) };
     let (body, path) = (object.to_string(), format!("{collection}/{name}"));
     let (server, stored_bytes, mut is_served) = (&CLUSTER.server, body.len(), false);
     println!("{stored_bytes} bytes: {body:.600}");
@@ -52,11 +61,6 @@ pub(super) fn traffic(numbers: &mut Numbers) {
             });
         }
     });
-    let text: String = patterns::text(numbers)
-        .bytes()
-        .take(TEXT_BYTES_MAX)
-        .map(|byte| if byte.is_ascii() { byte.into() } else { '/' })
-        .collect();
     let requests = [
         (format!("/{text}"), String::new()),
         (format!("/?n={text}"), String::new()),
@@ -73,6 +77,43 @@ pub(super) fn traffic(numbers: &mut Numbers) {
         server.unmeasured("DELETE", &path, [JSON; 2], Vec::new());
         until("the rules are removed", || status(port, &name, "/ready", "") == Some(404));
     });
+}
+
+/// A path with 3,073 groups and a rewrite. The proxy stays within the limits, and the same search without a budget does not. That
+/// shows that the oracle notices a proxy whose memory grows with the groups. It needs the default size of inputs.
+pub fn many_groups() {
+    const SEED: u64 = 538;
+    traffic(&mut Numbers::new(SEED));
+    let Input { sources, object, text, .. } = Input::of(&mut Numbers::new(SEED));
+    let body = object.to_string();
+    assert!(
+        body.contains("rewrite-target") && sources[0].ends_with(&"(a?)".repeat(3073)),
+        "choose another seed"
+    );
+    let pattern =
+        values::patterns::compile(&format!("(?is)^(?:/{})", sources[0])).expect("it is not too large");
+    let search = || drop(pattern.groups(&format!("/{text}"), &mut MatchBudget::new(u64::MAX, usize::MAX)));
+    let verdict = catch_unwind(AssertUnwindSafe(|| within(body.len() + text.len(), search)));
+    let complaint = verdict.expect_err("the oracle objects").downcast::<String>().expect("a message");
+    assert!(complaint.ends_with(" MiB"), "{complaint}");
+}
+
+impl Input {
+    fn of(numbers: &mut Numbers) -> Self {
+        let (name, sources) = (format!("t{}", numbers.below(usize::MAX)), patterns::sources(numbers));
+        let is_route = numbers.below(3) == 0;
+        let object = if is_route {
+            route(&name, &sources, numbers)
+        } else {
+            ingress(&name, &sources, annotations(numbers))
+        };
+        let text: String = patterns::text(numbers)
+            .bytes()
+            .take(TEXT_BYTES_MAX)
+            .map(|byte| if byte.is_ascii() { byte.into() } else { '/' })
+            .collect();
+        Self { name, sources, is_route, object, text }
+    }
 }
 
 fn ingress(name: &str, sources: &[String], annotations: Tree) -> Tree {
