@@ -99,6 +99,7 @@ const EDGES: [(&str, &[&str]); 39] = [
     (
         "ops/volumes",
         &[
+            "access",
             "api-objects",
             "apiserver",
             "command",
@@ -114,6 +115,7 @@ const EDGES: [(&str, &[&str]); 39] = [
         "ops/cluster",
         &[
             "access",
+            "api-objects",
             "apiserver",
             "command",
             "ingress",
@@ -214,10 +216,11 @@ const EDGES: [(&str, &[&str]); 39] = [
             "netproxy",
             "ingress",
             "runtime",
+            "values",
             "fields",
         ],
     ),
-    ("benches", &["tests"]),
+    ("benches", &["tests", "volume-data"]),
     (
         ".",
         &[
@@ -237,11 +240,13 @@ const EDGES: [(&str, &[&str]); 39] = [
             "kontiki-host",
             "kontiki-local",
             "kontiki-migrate",
+            "kontiki-volumes",
             "netproxy",
             "nodeagent",
             "raft-store",
             "runtime",
             "values",
+            "volume-data",
         ],
     ),
 ];
