@@ -37,6 +37,8 @@ pub struct View {
     /// The cost of the objects by resource, and of all; resources without objects are absent.
     sizes: OrdMap<Arc<str>, usize>,
     bytes: usize,
+    /// The cost of the objects by namespace; namespaces without objects are absent.
+    namespace_sizes: OrdMap<Arc<str>, usize>,
     hash: StateHash,
 }
 
@@ -149,6 +151,11 @@ impl View {
     /// The memory that the objects of a resource are counted with.
     pub fn bytes_of(&self, resource: &str) -> usize {
         self.sizes.get(resource).copied().unwrap_or(0)
+    }
+
+    /// The memory that the objects of a namespace are counted with. The empty name stands for those without a namespace.
+    pub fn bytes_in(&self, namespace: &str) -> usize {
+        self.namespace_sizes.get(namespace).copied().unwrap_or(0)
     }
 
     /// The keys that encrypt objects, with the number of these objects.
@@ -267,6 +274,7 @@ impl View {
         debug_assert_eq!(self.counts.is_empty(), self.is_empty(), "exactly the stored objects are counted");
         debug_assert_eq!(self.bytes == 0, self.is_empty(), "every object has a cost");
         if self.is_empty() {
+            debug_assert!(self.namespace_sizes.is_empty(), "only namespaces with objects have a size");
             debug_assert!(self.attributes.is_empty(), "the index of attributes has only stored objects");
             debug_assert!(self.owners.is_empty(), "the index of owners has only stored objects");
             debug_assert!(self.sealings.is_empty(), "only stored objects use an encryption key");
@@ -277,12 +285,14 @@ impl View {
     fn count_bytes(&mut self, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
         let [freed, added] = [before, after].map(|entry| entry.map_or(0, |entry| entry.object.cost()));
         let Some(entry) = before.or(after).filter(|_| freed != added) else { return };
-        let resource = &entry.object.key.resource;
+        let Key { resource, namespace, .. } = &entry.object.key;
         self.bytes = self.bytes + added - freed;
-        match self.bytes_of(resource) + added - freed {
-            0 => self.sizes.remove(resource),
-            bytes => self.sizes.insert(resource.clone(), bytes),
-        };
+        for (sizes, name) in [(&mut self.sizes, resource), (&mut self.namespace_sizes, namespace)] {
+            match sizes.get(name).copied().unwrap_or(0) + added - freed {
+                0 => sizes.remove(name),
+                bytes => sizes.insert(name.clone(), bytes),
+            };
+        }
     }
 
     fn count_sealing(&mut self, entry: &Entry, new: bool) {
