@@ -10,7 +10,7 @@ KINDS=(directory ext4 ext4-direct xfs xfs-direct)
 work=$(mktemp -d -p "${1:-/var/tmp}")
 chmod 755 "$work"
 cd "$work"
-as_user() { setpriv --reuid nobody --regid nogroup --clear-groups "$@"; }
+as_user() { setpriv --reuid 65534 --regid 65534 --clear-groups "$@"; }
 finish() {
     for kind in "${KINDS[@]}"; do
         as_user pg_ctl -D "$kind/db" -m immediate stop >/dev/null 2>&1 || true
@@ -37,7 +37,7 @@ END
 }
 median() { sort -n "$1" | awk '{ all[NR] = $1 } END { print int((all[int((NR + 1) / 2)] + all[int(NR / 2) + 1]) / 2) }'; }
 
-install -d -o nobody template
+install -d -o 65534 template
 as_user initdb -A trust --no-sync -D template/db >/dev/null
 for kind in "${KINDS[@]}"; do
     mkdir "$kind"
