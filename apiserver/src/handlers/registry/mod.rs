@@ -21,6 +21,7 @@ mod patch;
 mod pod_facts;
 mod pods;
 pub(crate) mod propose;
+mod reclaiming;
 mod remaining;
 pub(crate) mod reviews;
 pub(crate) mod route;
