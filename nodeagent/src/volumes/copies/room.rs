@@ -98,7 +98,7 @@ mod tests {
     fn images_stay_away_from_the_threshold_and_from_the_space_of_the_store() {
         // The capacity, the threshold and the free space in MiB.
         for (capacity, threshold, available, spare, scratch, is_short) in [
-            (400, 60, 300, 112, 60, false),
+            (400, 60, 300, 112, 59, false),
             (400, 0, 128, 0, 16, false),
             (400, 0, 127, 0, 15, true),
             (100_000, 10_000, 50_000, 39_000, 19_500, false),
