@@ -112,13 +112,9 @@ fn lines(Operation { id, record, .. }: &Operation, now: Timestamp) -> Vec<String
     lines.extend(
         record.skipped.iter().map(|name| format!("! {} has no backup{until}, and {stays}", label(name))),
     );
-    lines.extend(record.pods.iter().map(|pod| {
-        format!(
-            "! the pod {} is not back yet; the servers will create it",
-            label(pod["metadata"]["name"].as_str().unwrap_or(""))
-        )
-    }));
-    lines.extend(record.warnings.iter().map(|warning| format!("! {warning}")));
+    let pods = record.pods.iter().map(|pod| label(pod["metadata"]["name"].as_str().unwrap_or("")));
+    let missing = pods.map(|pod| format!("the pod {pod} is not back yet; the servers will create it"));
+    lines.extend(missing.chain(record.warnings.iter().cloned()).map(|warning| format!("! {warning}")));
     lines
 }
 
@@ -178,7 +174,8 @@ mod tests {
         check(
             json!({"kind": "recover", "phase": "done", "skipped": ["cache"]}),
             &format!(
-                "a/data is {restored}; its copy on n is kept and never served\n! a/cache has no backup, and stays on the lost node"
+                "a/data is {restored}; its copy on n is kept and never served\n{}",
+                "! a/cache has no backup, and stays on the lost node"
             ),
             3,
         );

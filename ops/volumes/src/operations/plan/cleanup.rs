@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api_objects::copies::{LOCK, OPERATION, Place};
 use api_objects::directories::annotation;
-use api_objects::tree::remove;
+use api_objects::tree::{remove, str_at};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use raft_store::Key;
@@ -18,6 +18,8 @@ use crate::operations::record::{Kind, Leftover, NAMESPACE, Operation, Phase, Rec
 const SETTLE: Duration = Duration::from_secs(1);
 /// After this time an operation is done although a pod is not back. The pod remains a part of its cleanup.
 const START_WAIT: Duration = Duration::from_secs(30);
+/// The same for a misplaced pod whose deletion is refused. It includes the time in which no server could act.
+const DELETION_WAIT: Duration = Duration::from_mins(10);
 /// How long a finished record stays.
 const KEEP: SignedDuration = SignedDuration::from_hours(24);
 /// The same for those that no user looks up later. A failed automatic operation is repeated when its record is gone.
@@ -43,14 +45,15 @@ pub(crate) fn next(
     let commit = |record| Some(Step::Commit(vec![operation.write(record, now)]));
     if record.phase == Phase::Starting {
         let mut misplaced = pods::of(objects, record);
-        misplaced.retain(|pod| pods::is_misplaced(pod, record));
+        // The successor of a pod with a `nodeName` would be misplaced again.
+        misplaced.retain(|pod| pods::is_misplaced(pod, record) && !pods::is_pinned(pod));
+        let wait = if record.pods.is_empty() { SETTLE } else { START_WAIT };
         match pods::stop(&misplaced, record) {
-            _ if unchanged >= START_WAIT => return commit(record.clone().ended(Phase::Done, None, now)),
             Ok(Stop::Save(saved)) => return commit(*saved),
-            Ok(Stop::Delete(deletions)) => return Some(Step::DeletePods(deletions)),
-            _ if record.pods.is_empty() && unchanged >= SETTLE => {
-                return commit(record.clone().ended(Phase::Done, None, now));
+            Ok(Stop::Delete(deletions)) if unchanged < DELETION_WAIT => {
+                return Some(Step::DeletePods(deletions));
             }
+            _ if unchanged >= wait => return commit(record.clone().ended(Phase::Done, None, now)),
             _ => {}
         }
     }
@@ -113,8 +116,8 @@ fn replace(objects: &dyn Objects, record: &Record, saved: &Value) -> Option<Step
         remove(&mut pod, "metadata.uid");
         return Some(Step::CreatePod(pod));
     };
-    let is_switched = matches!(record.phase, Phase::Starting | Phase::Done);
-    pods::deletion(&pod, is_switched && pods::is_on_lost_node(&pod, record))
+    let is_silent = !Nodes::of(objects, record).is_alive(str_at(&pod, "spec.nodeName"));
+    pods::deletion(&pod, is_silent && pods::is_on_lost_node(&pod, record))
         .map(|one| Step::DeletePods(vec![one]))
 }
 

@@ -371,3 +371,19 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
     objects.insert(NODES, json!({"metadata": {"name": "m"}}));
     assert_eq!(cleanup::due(&objects, &ended(&["c"]).record), []);
 }
+
+/// A recovery that was interrupted after it had saved a pod waited forever for the lost node to confirm the end of that pod.
+#[test]
+fn a_saved_pod_does_not_wait_for_its_lost_node() {
+    let claim = json!({"name": "a", "isLost": true, "from": {"node": "m", "host": "m"}});
+    let interrupted =
+        operation("x", json!({"kind": "recover", "claims": [claim], "pods": [fixtures::pod("set", "ab")]}));
+    for (status, is_forced) in [("Unknown", true), ("True", false)] {
+        let step =
+            cleanup::next(&cluster(&json!({"nodes/m": ready(status)})), &interrupted, Duration::ZERO, NOW);
+        assert!(
+            matches!(&step, Some(cleanup::Step::DeletePods(all)) if all[0].is_forced == is_forced),
+            "{step:?}"
+        );
+    }
+}
