@@ -12,7 +12,7 @@ use runtime::Key;
 use runtime::panics::{self, Quarantine};
 
 use crate::dns::{self, Resolver, Zone};
-use crate::model::{self, Exposure, Frontend, ServiceId, State};
+use crate::model::{self, Budgets, Exposure, Frontend, ServiceId, State};
 
 /// The name of the proxy in the count of panics.
 pub const COMPONENT: &str = "service-proxy";
@@ -24,6 +24,9 @@ pub struct Inputs {
     resolver: Arc<Resolver>,
     /// The Service of each EndpointSlice. A slice can move to another Service, and a deletion names only the slice.
     slice_owners: BTreeMap<Key, ServiceId>,
+    /// The slices with many ports, which can lose and regain their place in the budget of their namespace.
+    wide_slices: BTreeMap<Key, Arc<EndpointSlice>>,
+    budgets: Budgets,
     uids: BTreeMap<ServiceId, String>,
     /// What the owner of a Service must know about it, under an empty name, or about one of its slices.
     remarks: BTreeMap<(ServiceId, String), &'static str>,
@@ -45,6 +48,7 @@ const CAUSES_MAX: usize = 1024;
 const SET_ASIDE: &str =
     "is not served because it causes panics; create it again, and report the log of a node";
 const SHORTENED: &str = "has too many addresses and ports, and only some addresses are used; use fewer ports";
+const LEFT_OUT: &str = "is not used, because the slices of its namespace together have too many addresses and ports; use fewer ports";
 
 impl Inputs {
     pub fn new(state: State, resolver: Arc<Resolver>, quarantine: Quarantine) -> Self {
@@ -52,6 +56,8 @@ impl Inputs {
             state,
             resolver,
             slice_owners: BTreeMap::new(),
+            wide_slices: BTreeMap::new(),
+            budgets: Budgets::default(),
             uids: BTreeMap::new(),
             remarks: BTreeMap::new(),
             quarantine,
@@ -112,10 +118,29 @@ impl Inputs {
     pub fn set_slice(&mut self, key: &Key, slice: Option<&EndpointSlice>) {
         let cause = slice.and_then(cause).filter(|cause| *cause > self.started);
         self.causes.extend(cause.filter(|_| self.causes.len() < CAUSES_MAX));
+        let weight = slice.and_then(model::weight_of_slice);
+        let was_wide = self.wide_slices.remove(key).is_some();
+        self.wide_slices.extend(weight.and(slice).map(|slice| (key.clone(), Arc::new(slice.clone()))));
+        if was_wide || weight.is_some() {
+            for name in self.budgets.set(&key.namespace, &key.name, weight) {
+                let other = Key::new(&key.namespace, &name);
+                if let Some(slice) = self.wide_slices.get(&other).filter(|_| other != *key).cloned() {
+                    self.apply_slice(&other, Some(&slice));
+                }
+            }
+        }
+        self.apply_slice(key, slice);
+    }
+
+    fn apply_slice(&mut self, key: &Key, slice: Option<&EndpointSlice>) {
+        let is_left_out = self.budgets.is_left_out(&key.namespace, &key.name);
         let uid = slice.and_then(|slice| slice.metadata.uid.as_deref()).unwrap_or_default();
         let is_set_aside = slice.is_some() && self.quarantine.has(uid);
         let convert = || {
-            let limited = model::limited(slice?);
+            let limited = match is_left_out {
+                true => Some(EndpointSlice { endpoints: None, ..slice?.clone() }),
+                false => model::limited(slice?),
+            };
             let slice = limited.as_ref().or(slice)?;
             Some((model::slice(slice)?, dns::records_of_slice(slice), limited.is_some()))
         };
@@ -124,7 +149,7 @@ impl Inputs {
             let owner = converted.as_ref().map(|(slice, ..)| &slice.service).filter(|_| !is_set_aside);
             if let Some(previous) = self.slice_owners.remove(key).filter(|previous| Some(previous) != owner) {
                 self.resolver.update(|zone| zone.set_slice(&previous, &key.name, Vec::new()));
-                self.state.remove_slice(&previous, &key.name);
+                self.changed.extend(self.state.remove_slice(&previous, &key.name));
                 self.remark(&previous, &key.name, None);
                 self.changed.insert(previous);
             }
@@ -132,13 +157,10 @@ impl Inputs {
             let owner = slice.service.clone();
             if !is_set_aside {
                 self.resolver.update(|zone| zone.set_slice(&owner, &key.name, records));
-                self.state.set_slice(slice);
+                self.changed.extend(self.state.set_slice(slice));
             }
-            self.remark(
-                &owner,
-                &key.name,
-                is_set_aside.then_some(SET_ASIDE).or(is_limited.then_some(SHORTENED)),
-            );
+            let limit = is_limited.then_some(if is_left_out { LEFT_OUT } else { SHORTENED });
+            self.remark(&owner, &key.name, is_set_aside.then_some(SET_ASIDE).or(limit));
             self.slice_owners.insert(key.clone(), owner.clone());
             self.changed.insert(owner);
         });
@@ -266,6 +288,34 @@ mod tests {
         check(&mut inputs, 0, "web");
         inputs.mark_all_changed();
         check(&mut inputs, 0, "");
+    }
+
+    #[test]
+    fn slices_with_many_ports_share_the_budget_of_their_namespace() {
+        let mut inputs = inputs(Quarantine::default());
+        let wide = |owner: &str, name: &str, addresses: u32| {
+            let port = |port| EndpointPort {
+                name: Some(format!("p{port}")),
+                port: Some(port),
+                ..Default::default()
+            };
+            let endpoint =
+                |at: u32| Endpoint { addresses: vec![format!("10.244.1.{at}")], ..Endpoint::default() };
+            let mut slice = slice(owner);
+            slice.metadata.name = Some(name.into());
+            slice.ports.get_or_insert_default().extend((1..1000).map(port));
+            EndpointSlice { endpoints: Some((0..addresses).map(endpoint).collect()), ..slice }
+        };
+        inputs.set_service(&key("web"), Some(&service()));
+        inputs.set_slice(&key("web-1"), Some(&wide("web", "web-1", 100)));
+        inputs.set_slice(&key("other-1"), Some(&wide("other", "other-1", 80)));
+        check(&mut inputs, 100, "other web");
+        inputs.set_slice(&key("other-2"), Some(&wide("other", "other-2", 80)));
+        check(&mut inputs, 0, "other web");
+        let id = ServiceId { namespace: "ns".into(), name: "web".into() };
+        assert_eq!(inputs.omissions(&id), [format!("the EndpointSlice web-1 {LEFT_OUT}")]);
+        inputs.set_slice(&key("other-2"), None);
+        check(&mut inputs, 100, "other web");
     }
 
     #[test]

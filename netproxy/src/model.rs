@@ -5,6 +5,7 @@
 //!
 //! Upstream: `pkg/proxy`.
 
+mod budget;
 mod input;
 mod limits;
 mod openings;
@@ -14,8 +15,9 @@ mod state;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+pub use budget::Budgets;
 pub use input::{BALANCER_CONDITION, Endpoint, Hints, INGRESS_NAMESPACE, Slice, protocol, service, slice};
-pub use limits::limited;
+pub use limits::{limited, weight_of_slice};
 pub use openings::{BALANCER_ADDRESSES, BalancerAddress, OpenRanges, Openings};
 pub use range::Range;
 pub use state::{Exposure, State};

@@ -20,6 +20,12 @@ const AFFINITIES_MAX: usize = 10_000;
 const ADDRESSES_MAX: usize = 5000;
 /// Source ranges of a Service. Each is a rule that packets pass, and all of one port are applied in one step.
 const SOURCE_RANGES_MAX: usize = 10_000;
+/// What a set for session affinity counts in the budget of a namespace, which so has room for twice [`AFFINITIES_MAX`].
+const AFFINITY_WEIGHT: usize = 50;
+/// What an address and port of a slice counts. It takes about 150 bytes, several times as much as an element.
+const ENDPOINT_WEIGHT: usize = 4;
+/// A slice with at most this many ports takes memory in proportion to its stored size, which the store shares by namespace.
+const NARROW_PORTS_MAX: usize = 10;
 
 /// Removes the external addresses that do not fit, those of load balancers last. Returns whether there were any.
 pub(super) fn limit_addresses(service: &mut Service) -> bool {
@@ -58,6 +64,21 @@ pub(super) fn affinity(service: &Service) -> Option<Duration> {
     service.affinity.filter(|_| service.ports.len() <= AFFINITIES_MAX)
 }
 
+/// What a Service counts in the budget of its namespace. `backends` is the sum over its ports.
+pub(super) fn weight(service: &Service, backends: usize) -> usize {
+    let (ports, addresses) = (service.ports.len(), service.cluster.len() + service.external.len());
+    let backends = backends.min(ports * backends_max(service));
+    let sets = if affinity(service).is_some() { backends } else { 0 };
+    addresses * (backends + ports) + sets * AFFINITY_WEIGHT + ports * service.source_ranges.len()
+}
+
+/// What a slice counts in the budget of its namespace, if it has many ports.
+pub fn weight_of_slice(slice: &EndpointSlice) -> Option<usize> {
+    let ports = slice.ports.as_ref().map(Vec::len).filter(|ports| *ports > NARROW_PORTS_MAX)?;
+    let addresses: usize = slice.endpoints.iter().flatten().map(|endpoint| endpoint.addresses.len()).sum();
+    Some((addresses * ports).min(SOCKETS_MAX) * ENDPOINT_WEIGHT)
+}
+
 /// Returns a copy of a slice with the endpoints that fit, the ready ones first. `None` if all fit.
 pub fn limited(slice: &EndpointSlice) -> Option<EndpointSlice> {
     let mut room = (SOCKETS_MAX / slice.ports.as_ref().map_or(0, Vec::len).max(1)).max(1);
@@ -84,7 +105,7 @@ mod tests {
     use json_tree::json;
 
     use super::*;
-    use crate::model::{Backends, Port, Protocol, Range, ServiceId, State, slice};
+    use crate::model::{Backends, Port, Protocol, Range, ServiceId, Slice, State, slice};
 
     fn addresses(first: u32, count: u32) -> Vec<IpAddr> {
         (first..first + count).map(|number| Ipv4Addr::from(0x0a00_0000 + number).into()).collect()
@@ -133,6 +154,34 @@ mod tests {
                 (ports.into(), expected)
             );
         }
+    }
+
+    #[test]
+    fn a_namespace_beyond_its_budget_loses_its_largest_service() {
+        let mut state = State::default();
+        let id = |namespace: &str, name: &str| ServiceId { namespace: namespace.into(), name: name.into() };
+        let mut first = 0;
+        let mut add = |state: &mut State, id: ServiceId, pods: u32| {
+            first += 1000;
+            let (cluster, external) = (addresses(first, 1), addresses(first + 1, 499));
+            state.set_service(
+                id.clone(),
+                Some(Service { id: id.clone(), cluster, external, ..service(1, 0) }),
+            );
+            state.set_slice(Slice { service: id, ..slice(&endpoints(1, pods)).unwrap() })
+        };
+        let (large, other) = (id("a", "large"), id("b", "large"));
+        for (id, pods) in [(large.clone(), 900), (other.clone(), 900), (id("a", "second"), 800)] {
+            add(&mut state, id, pods);
+        }
+        assert!(add(&mut state, id("a", "third"), 700).contains(&large));
+        assert_eq!((state.frontends(&large, "node").len(), state.omissions(&large).len()), (0, 1));
+        assert_eq!((state.frontends(&other, "node").len(), state.services().count()), (1, 3));
+        assert!(state.remove_slice(&id("a", "third"), "web-1").contains(&large));
+        assert_eq!(
+            (state.frontends(&large, "node")[0].external.len(), state.omissions(&large).len()),
+            (499, 0)
+        );
     }
 
     #[test]

@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use super::limits::{affinity, backends_max, limit_addresses};
+use super::budget::Budgets;
+use super::limits::{affinity, backends_max, limit_addresses, weight};
 use super::{
     Backends, Endpoint, Family, Frontend, Guard, Hints, Openings, Port, Protocol, Service, ServiceId, Slice,
 };
@@ -31,6 +32,9 @@ pub struct State {
     /// The zone of this node.
     pub zone: String,
     services: BTreeMap<ServiceId, Service>,
+    /// The Services that do not fit the budget of their namespace. They claim no address.
+    left_out: BTreeMap<ServiceId, Service>,
+    budgets: Budgets,
     /// The Services of which addresses were left out.
     shortened: BTreeSet<ServiceId>,
     slices: BTreeMap<ServiceId, BTreeMap<String, Slice>>,
@@ -61,20 +65,40 @@ impl State {
     /// Adds or replaces a Service; `None` removes it. Returns the Services whose frontends may have changed.
     pub fn set_service(&mut self, id: ServiceId, service: Option<Service>) -> BTreeSet<ServiceId> {
         let mut changed = BTreeSet::from([id.clone()]);
-        for (socket, _) in self.services.remove(&id).iter().flat_map(claims) {
-            let all = self.claims.entry(socket).or_default();
-            all.retain(|(_, owner)| *owner != id);
-            match all.first() {
-                Some((_, owner)) => drop(changed.insert(owner.clone())),
-                None => drop(self.claims.remove(&socket)),
-            }
-        }
+        self.withdraw(&id, &mut changed);
+        self.left_out.remove(&id);
         self.shortened.remove(&id);
-        let Some(mut service) = service else { return changed };
-        service.hosted = self.openings.served(&self.addresses, &service.hosted);
-        service.external.extend(&service.hosted);
-        service.balancer.extend(&service.hosted);
-        self.shortened.extend(limit_addresses(&mut service).then(|| id.clone()));
+        if let Some(mut service) = service {
+            service.hosted = self.openings.served(&self.addresses, &service.hosted);
+            service.external.extend(&service.hosted);
+            service.balancer.extend(&service.hosted);
+            self.shortened.extend(limit_addresses(&mut service).then(|| id.clone()));
+            self.left_out.insert(id.clone(), service);
+        }
+        changed.append(&mut self.weigh(&id));
+        changed
+    }
+
+    /// Serves the Services that fit after the change of one. Returns those whose frontends may have changed.
+    fn weigh(&mut self, id: &ServiceId) -> BTreeSet<ServiceId> {
+        let slices = self.slices.get(id).into_iter().flat_map(BTreeMap::values);
+        let backends = slices.map(|slice| slice.endpoints.len()).sum();
+        let weight = self.services.get(id).or(self.left_out.get(id)).map(|service| weight(service, backends));
+        let mut changed = BTreeSet::new();
+        for name in self.budgets.set(&id.namespace, &id.name, weight) {
+            let id = ServiceId { namespace: id.namespace.clone(), name };
+            if self.budgets.is_left_out(&id.namespace, &id.name) {
+                self.withdraw(&id, &mut changed);
+            } else {
+                self.serve(&id, &mut changed);
+            }
+            changed.insert(id);
+        }
+        changed
+    }
+
+    fn serve(&mut self, id: &ServiceId, changed: &mut BTreeSet<ServiceId>) {
+        let Some((id, service)) = self.left_out.remove_entry(id) else { return };
         for (socket, claim) in claims(&service) {
             let all = self.claims.entry(socket).or_insert_with(|| Vec::with_capacity(1));
             changed.extend(all.first().map(|(_, owner)| owner.clone()));
@@ -82,7 +106,19 @@ impl State {
             all.sort();
         }
         self.services.insert(id, service);
-        changed
+    }
+
+    fn withdraw(&mut self, id: &ServiceId, changed: &mut BTreeSet<ServiceId>) {
+        let Some((id, service)) = self.services.remove_entry(id) else { return };
+        for (socket, _) in claims(&service) {
+            let all = self.claims.entry(socket).or_default();
+            all.retain(|(_, owner)| *owner != id);
+            match all.first() {
+                Some((_, owner)) => drop(changed.insert(owner.clone())),
+                None => drop(self.claims.remove(&socket)),
+            }
+        }
+        self.left_out.insert(id, service);
     }
 
     /// Returns what load balancers need to know about a Service.
@@ -103,20 +139,23 @@ impl State {
         Exposure { announced: announced(service), nodes, health_port: service.health_port }
     }
 
-    /// Adds or replaces an EndpointSlice.
-    pub fn set_slice(&mut self, mut slice: Slice) {
+    /// Adds or replaces an EndpointSlice. Returns the Services whose frontends may have changed.
+    pub fn set_slice(&mut self, mut slice: Slice) -> BTreeSet<ServiceId> {
         self.openings.shorten(&mut slice);
-        self.slices.entry(slice.service.clone()).or_default().insert(slice.name.clone(), slice);
+        let service = slice.service.clone();
+        self.slices.entry(service.clone()).or_default().insert(slice.name.clone(), slice);
+        self.weigh(&service)
     }
 
-    /// Removes an EndpointSlice.
-    pub fn remove_slice(&mut self, service: &ServiceId, name: &str) {
+    /// Removes an EndpointSlice. Returns the Services whose frontends may have changed.
+    pub fn remove_slice(&mut self, service: &ServiceId, name: &str) -> BTreeSet<ServiceId> {
         if let Some(slices) = self.slices.get_mut(service) {
             slices.remove(name);
             if slices.is_empty() {
                 self.slices.remove(service);
             }
         }
+        self.weigh(service)
     }
 
     /// All Services that the proxy handles.
@@ -141,7 +180,11 @@ impl State {
 
     /// Says which parts of a Service are beyond the limits.
     pub fn omissions(&self, id: &ServiceId) -> Vec<String> {
-        let Some(service) = self.services.get(id) else { return Vec::new() };
+        const LEFT_OUT: &str = "the Service is not served, because the Services of its namespace together have too many \
+                                addresses, ports and backends; use fewer, or another namespace";
+        let Some(service) = self.services.get(id) else {
+            return Vec::from_iter(self.left_out.contains_key(id).then(|| LEFT_OUT.to_owned()));
+        };
         let (addresses, backends) = (service.external.len(), backends_max(service));
         let addresses = self.shortened.contains(id).then(|| {
             format!(

@@ -1,0 +1,121 @@
+//! Bounds what the objects of one namespace cost together.
+//!
+//! A namespace beyond its budget loses its largest objects. The choice depends only on the present objects, so all nodes make the same
+//! one, also after a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The weight of all served objects of a namespace. It is about the number of elements in the kernel.
+pub const WEIGHT_MAX: usize = 1_000_000;
+
+/// The objects of all namespaces, with their weights.
+#[derive(Debug, Default)]
+pub struct Budgets(BTreeMap<String, Budget>);
+
+/// Each served object precedes each one that is left out.
+#[derive(Debug, Default)]
+struct Budget {
+    weights: BTreeMap<String, usize>,
+    served: BTreeSet<(usize, String)>,
+    left_out: BTreeSet<(usize, String)>,
+    total: usize,
+}
+
+impl Budgets {
+    /// Changes the weight of an object; `None` removes it. Returns its name, and those of the objects that have gained or lost their place.
+    /// An object counts for half of the budget at most, because the limits for one object allow more.
+    pub fn set(&mut self, namespace: &str, name: &str, weight: Option<usize>) -> BTreeSet<String> {
+        let budget = self.0.entry(namespace.to_owned()).or_default();
+        budget.remove(name);
+        weight.into_iter().for_each(|weight| budget.insert(name, weight.min(WEIGHT_MAX / 2)));
+        let mut changed = budget.balance();
+        changed.insert(name.to_owned());
+        if budget.weights.is_empty() {
+            self.0.remove(namespace);
+        }
+        changed
+    }
+
+    /// Whether an object has no place.
+    pub fn is_left_out(&self, namespace: &str, name: &str) -> bool {
+        let Some(Budget { weights, left_out, .. }) = self.0.get(namespace) else { return false };
+        let first = left_out.first().map(|(weight, name)| (*weight, name.as_str()));
+        weights.get(name).zip(first).is_some_and(|(weight, first)| (*weight, name) >= first)
+    }
+}
+
+impl Budget {
+    fn remove(&mut self, name: &str) {
+        let Some((name, weight)) = self.weights.remove_entry(name) else { return };
+        let entry = (weight, name);
+        if self.served.remove(&entry) {
+            self.total -= weight;
+        }
+        self.left_out.remove(&entry);
+    }
+
+    fn insert(&mut self, name: &str, weight: usize) {
+        self.weights.insert(name.to_owned(), weight);
+        let entry = (weight, name.to_owned());
+        if self.left_out.first().is_some_and(|first| *first < entry) {
+            self.left_out.insert(entry);
+        } else {
+            self.total += weight;
+            self.served.insert(entry);
+        }
+    }
+
+    fn balance(&mut self) -> BTreeSet<String> {
+        let mut moved = BTreeSet::new();
+        while self.total > WEIGHT_MAX
+            && let Some(largest) = self.served.pop_last()
+        {
+            self.total -= largest.0;
+            moved.insert(largest.1.clone());
+            self.left_out.insert(largest);
+        }
+        while self.left_out.first().is_some_and(|(weight, _)| self.total + weight <= WEIGHT_MAX)
+            && let Some(smallest) = self.left_out.pop_first()
+        {
+            self.total += smallest.0;
+            moved.insert(smallest.1.clone());
+            self.served.insert(smallest);
+        }
+        moved
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The model sorts all objects after each change. The caller's view follows only the returned names.
+    #[test]
+    fn the_smallest_objects_are_served_in_any_order_of_changes() {
+        let (mut budgets, mut weights, mut view) = (Budgets::default(), BTreeMap::new(), BTreeSet::new());
+        let (mut seed, mut most_left_out) = (1_usize, 0);
+        let mut random = |bound: usize| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (seed >> 33) % bound
+        };
+        budgets.set("other", "0", Some(WEIGHT_MAX));
+        for _ in 0..5000 {
+            let (name, weight) = (random(20).to_string(), (random(4) > 0).then(|| 1 << random(21)));
+            weights.remove(&name);
+            weights.extend(weight.map(|weight: usize| (name.clone(), weight.min(WEIGHT_MAX / 2))));
+            for name in budgets.set("a", &name, weight) {
+                view.remove(&name);
+                view.extend(budgets.is_left_out("a", &name).then_some(name));
+            }
+            let (sorted, mut total) = (BTreeSet::from_iter(weights.iter().map(|(a, b)| (b, a))), 0);
+            let beyond = sorted.into_iter().skip_while(|(weight, _)| {
+                total += **weight;
+                total <= WEIGHT_MAX
+            });
+            assert_eq!(view, beyond.map(|(_, name)| name.clone()).collect());
+            assert!(!budgets.is_left_out("other", "0"));
+            most_left_out = most_left_out.max(view.len());
+        }
+        assert!(most_left_out > 2);
+    }
+}
