@@ -191,6 +191,26 @@ async fn the_certificate_for_agents_is_no_credential_of_the_api() {
 }
 
 #[tokio::test]
+async fn a_large_list_reaches_its_client_whole_and_the_audit_log_without_its_content() {
+    let server = Server::start().await;
+    let (mut admin, maps) = (server.client("admin").await, "/api/v1/namespaces/default/configmaps");
+    for number in 0..6 {
+        let map = json!({"metadata": {"name": format!("m{number}"), "labels": {"a": "b"}}, "data": {"a": "x".repeat(800_000)}});
+        admin.send(&format!("POST {maps}"), &[], map).await.unwrap();
+        server.api.flush_audit().await;
+    }
+    for (limit, is_recorded) in [(1, true), (6, false)] {
+        let path = format!("{maps}?labelSelector=a&limit={limit}");
+        let (_, list) = admin.send(&format!("GET {path}"), &[], "").await.unwrap();
+        assert_eq!(list["items"].as_array().unwrap().len(), limit);
+        let log = server.audit_log().await;
+        let event = log.lines().find(|line| line.contains(&format!("limit={limit}\""))).unwrap();
+        assert_eq!(event.contains("\"responseObject\""), is_recorded);
+        assert_eq!(event.contains("\"audit.k8s.io/truncated\":\"true\""), !is_recorded);
+    }
+}
+
+#[tokio::test]
 async fn the_audit_log_has_no_code_and_no_token() {
     let server = Server::start().await;
     let (mut admin, accounts) = (server.client("admin").await, "/api/v1/namespaces/default/serviceaccounts");

@@ -138,6 +138,11 @@ impl EventDraft {
         self.annotations = annotations;
     }
 
+    /// Records that the response is left out for its size, with the annotation of upstream's truncation.
+    pub(crate) fn mark_truncated(&mut self) {
+        self.annotations.push(("audit.k8s.io/truncated".to_owned(), "true".to_owned()));
+    }
+
     /// Records which object the request body has.
     pub(crate) fn set_sent(&mut self, object: ObjectIdentity) {
         self.sent = object;

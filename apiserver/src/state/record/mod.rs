@@ -1,12 +1,14 @@
 //! Collects the facts about a request for the audit log and the metrics. Every response passes through
 //! [`Record::finish`] last, and the record has no influence on its content.
 
+mod response;
 pub(crate) mod token_use;
 
+use self::response::Content;
 use crate::filters::audit::{
     self, EventDraft, Level, RequestFacts, ResponseFacts, SourceAddresses, Stage, redact,
 };
-use crate::filters::bodies::{self, MemoryShare, RequestMemory, Streamed};
+use crate::filters::bodies::{MemoryShare, RequestMemory, Streamed};
 use crate::filters::flow_control::{ActiveSchema, SeatGuard, WatchGuard};
 use crate::filters::metrics::activity::Client;
 use crate::filters::metrics::{Labels, Latency};
@@ -23,14 +25,12 @@ use crate::state::State;
 use access::{UserInfo, rbac};
 use axum::body::Body;
 use bytes::Bytes;
-use flate2::read::GzDecoder;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, USER_AGENT};
+use http::header::{HeaderValue, USER_AGENT};
 use http::{HeaderMap, Uri};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use mvcc::Key;
 use schema::Tree;
-use std::io::Read as _;
 use std::net::{IpAddr, Ipv6Addr};
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -266,8 +266,9 @@ impl Record {
         }
         let stage = if panicked { Stage::Panic } else { Stage::ResponseComplete };
         if self.draft.as_ref().is_some_and(|draft| draft.decision.level >= Level::Request) {
-            let writing = self.write_with_bodies(stage, reply, failure.as_ref());
-            reply = Box::pin(self.server.bodies.run(&share, writing)).await;
+            let server = self.server.clone();
+            let writing = self.write_with_bodies(stage, &share, reply, failure.as_ref());
+            reply = Box::pin(server.bodies.run(&share, writing)).await;
         } else {
             self.write_event(stage, code, failure.as_ref(), None);
         }
@@ -282,15 +283,27 @@ impl Record {
         }
     }
 
-    async fn write_with_bodies(&self, stage: Stage, reply: Reply, failure: Option<&Tree>) -> Reply {
-        let has_response =
-            self.draft.as_ref().is_some_and(|draft| draft.decision.level == Level::RequestResponse);
-        let (reply, response) = match &self.shown {
-            Some(kind) if has_response => read_back(reply, kind).await,
-            _ => (reply, None),
-        };
-        self.write_event(stage, reply.status().as_u16(), failure, response.as_ref());
-        reply
+    async fn write_with_bodies(
+        &mut self,
+        stage: Stage,
+        share: &MemoryShare,
+        reply: Reply,
+        failure: Option<&Tree>,
+    ) -> Reply {
+        let ((parts, mut body), mut tree) = (reply.into_parts(), None);
+        let draft = self.draft.as_mut().filter(|draft| draft.decision.level == Level::RequestResponse);
+        if let Some((draft, kind)) = draft.zip(self.shown.as_ref()) {
+            let count = |read| self.server.bodies.send(share, self.connection.clone(), read);
+            let content;
+            (body, content) = response::read(&parts.headers, body, count).await;
+            match content {
+                Content::Whole(whole) => tree = Some(redact::body(&kind.resource.plural, whole)),
+                Content::TooLarge => draft.mark_truncated(),
+                Content::Unreadable => {}
+            }
+        }
+        self.write_event(stage, parts.status.as_u16(), failure, tree.as_ref());
+        Reply::from_parts(parts, body)
     }
 
     /// Counts the request for its client. A list of unknown length is counted while it is sent.
@@ -424,45 +437,4 @@ fn sources(headers: &HeaderMap, peer: Option<IpAddr>) -> SourceAddresses {
     // address.
     let peer = peer.unwrap_or(IpAddr::V6(Ipv6Addr::LOCALHOST));
     SourceAddresses { forwarded: forwarded.chain(header("x-real-ip").parse().ok()).collect(), peer }
-}
-
-/// Reads the whole response body for the audit log, and returns the response with it.
-async fn read_back(reply: Reply, kind: &Kind) -> (Reply, Option<Tree>) {
-    let (parts, body) = reply.into_parts();
-    // Each piece is dropped before the next, because a list waits until its pieces are written.
-    let (mut body, mut bytes) = (body, Vec::new());
-    while let Some(frame) = body.frame().await {
-        let Ok(frame) = frame else {
-            return (
-                Reply::from_parts(
-                    parts,
-                    Body::from_stream(futures::stream::iter([frame.map(|_| Bytes::new())])),
-                ),
-                None,
-            );
-        };
-        bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
-    }
-    let bytes = Bytes::from(bytes);
-    let tree = bodies::pass(bytes.len(), || response_tree(&parts.headers, &bytes));
-    let tree = tree.map(|tree| redact::body(&kind.resource.plural, tree));
-    (Reply::from_parts(parts, Body::from(bytes)), tree)
-}
-
-fn response_tree(headers: &HeaderMap, bytes: &Bytes) -> Option<Tree> {
-    let mut plain = Vec::new();
-    let bytes: &[u8] = if headers.contains_key(CONTENT_ENCODING) {
-        GzDecoder::new(&**bytes).read_to_end(&mut plain).ok()?;
-        &plain
-    } else {
-        bytes
-    };
-    let media = headers.get(CONTENT_TYPE)?.to_str().ok()?;
-    if media.starts_with("application/vnd.kubernetes.protobuf") {
-        return crate::resources::encoding::protobuf::decode_any(bytes);
-    }
-    if media.starts_with("application/yaml") {
-        return schema::decode::yaml(bytes).ok().map(|(tree, _)| tree);
-    }
-    serde_json::from_slice(bytes).ok()
 }
