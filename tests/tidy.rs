@@ -252,7 +252,7 @@ const EDGES: [(&str, &[&str]); 39] = [
 ];
 
 /// Files and folders with pure code, which has no effects, and words that pure code does not contain.
-const PURE: [&str; 24] = [
+const PURE: [&str; 25] = [
     "chaos/suite/src/check",
     "chaos/suite/src/report",
     "lib/api-objects/src",
@@ -265,6 +265,7 @@ const PURE: [&str; 24] = [
     "apiserver/kinds/src",
     "controllers/src/scheduler/cycle.rs",
     "netproxy/src/model",
+    "ops/volumes/src/operations/plan",
     "netproxy/src/compile",
     "netproxy/src/balancer/plan.rs",
     "netproxy/src/policy/rules.rs",
