@@ -11,6 +11,8 @@ use crate::workload::Workload;
 const CALM_MAX_MS: u64 = 60_000;
 /// A fault is installed this often in each lane, unless the previous one is not healed yet.
 const INTERVAL_MS: u64 = 9_000;
+/// The same if faults stop hosts. An operation on volumes takes about ten seconds, and some have to complete.
+const VOLUMES_INTERVAL_MS: u64 = 18_000;
 /// The faults of other scenarios that `volumes` includes.
 const ALSO_FOR_VOLUMES: [Fault; 7] = [
     Fault::PartitionLeader,
@@ -151,9 +153,11 @@ pub struct Plan {
 pub fn schedule(faults: &[Fault], time_ms: u64, seed: u64) -> Vec<Step> {
     let (mut random, mut steps) = (Random(seed), Vec::new());
     let (mild, severe): (Vec<Fault>, Vec<Fault>) = faults.iter().partition(|fault| fault.is_mild());
+    let interval_ms =
+        if faults.iter().any(|fault| fault.stops_a_host()) { VOLUMES_INTERVAL_MS } else { INTERVAL_MS };
     for lane in [severe, mild].iter().filter(|lane| !lane.is_empty()) {
         let mut round = Vec::new();
-        for slot_ms in (CALM_MAX_MS.min(time_ms / 10)..time_ms).step_by(INTERVAL_MS as usize) {
+        for slot_ms in (CALM_MAX_MS.min(time_ms / 10)..time_ms).step_by(interval_ms as usize) {
             if round.is_empty() {
                 round.clone_from(lane);
             }

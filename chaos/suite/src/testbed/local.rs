@@ -28,6 +28,14 @@ pub const CLOCK: &str = "clock";
 pub const SYNC: &str = "sync";
 /// The file with the address that a server gets at its next start.
 pub const ADDRESS: &str = "address";
+/// A library that keeps the other two out of the programs that a server starts, such as `mount`. libfaketime names its shared
+/// memory after the process id, which is not unique among the hosts, and ends a program whose name is taken.
+const UNINHERITED: &str = r#"#include <stdlib.h>
+#include <string.h>
+__attribute__((constructor)) static void forget(int count, char **words) {
+    if (count > 2 && !strcmp(words[1], "local") && !strcmp(words[2], "host")) unsetenv("LD_PRELOAD");
+}
+"#;
 
 pub struct Kontiki {
     local: Local,
@@ -50,7 +58,11 @@ impl Kontiki {
         }
         let local = Local::create_hosts("chaos", servers, agents)?;
         let clock = faketime().context("checked above")?.with_file_name("libfaketimeMT.so.1");
-        let preloaded = format!("{} {}", build_sick_library(&local.folder())?.display(), clock.display());
+        let [source, uninherited] = ["uninherited.c", "uninherited.so"].map(|name| local.folder().join(name));
+        std::fs::write(&source, UNINHERITED)?;
+        run(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&uninherited).arg(source))?;
+        let libraries = [build_sick_library(&local.folder())?, clock, uninherited];
+        let preloaded = libraries.map(|library| library.display().to_string()).join(" ");
         Ok(Self { local, preloaded })
     }
 

@@ -1,5 +1,5 @@
 //! A pod writes numbered records to two volumes of the default class, syncs and acknowledges them. One client backs the volumes
-//! up and inspects each backup in new claims. Another one moves the volumes, and takes them back to an inspected backup.
+//! up and inspects each backup in new claims. Another one moves the volumes, and takes them back to the last backup.
 
 mod journal;
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use self::journal::{CLAIMS, Journal};
@@ -32,9 +32,8 @@ const RETRY: Duration = Duration::from_secs(1);
 struct Story {
     commands: Arc<dyn Commands>,
     journal: Journal,
-    /// The number and the time of the last inspected backup. An inspection holds the lock, because a restore of the namespace
-    /// would delete its claims.
-    inspected: Mutex<Option<(u64, String)>>,
+    /// The number and the time of the last completed backup.
+    last: watch::Sender<Option<(u64, String)>>,
     /// The node of the last writer, and a time before the last acknowledgement.
     writing: watch::Sender<(String, Time)>,
 }
@@ -86,7 +85,7 @@ impl Story {
     fn new(nodes: &dyn Nodes) -> Self {
         let commands = nodes.commands().expect("the workload runs on real hosts only");
         let journal = Journal(commands.shared("journal"));
-        Self { commands, journal, inspected: Mutex::default(), writing: watch::Sender::default() }
+        Self { commands, journal, last: watch::Sender::default(), writing: watch::Sender::default() }
     }
 
     async fn play(&self, mut client: Client) {
@@ -127,7 +126,7 @@ impl Story {
             return false;
         }
         let time = instant(&exit.json).expect("a completed backup names the time of its volumes").to_string();
-        let mut inspected = self.inspected.lock().await;
+        self.last.send_replace(Some((backup, time.clone())));
         let (began, is_read) = (client.history.now(), self.inspect(client, backup, &time).await);
         if is_read {
             client.history.since(
@@ -135,7 +134,6 @@ impl Story {
                 Outcome::Ok,
                 Fact::Inspected { backup, found: self.journal.contents(backup) },
             );
-            *inspected = Some((backup, time));
         }
         for collection in [PODS, CLAIMS_PATH] {
             while !delete_inspections(client, collection).await {
@@ -198,10 +196,9 @@ impl Story {
     }
 
     async fn restore(&self, client: &mut Client) -> bool {
-        let inspected = self.inspected.lock().await;
-        let Some((backup, time)) = &*inspected else { return false };
-        let words = ["restore", "--volumes", "--at", time, "-n", NAMESPACE];
-        let exit = self.operate(client, Operation::Restore(*backup), &words).await;
+        let Some((backup, time)) = self.last.borrow().clone() else { return false };
+        let words = ["restore", "--volumes", "--at", &time, "-n", NAMESPACE];
+        let exit = self.operate(client, Operation::Restore(backup), &words).await;
         self.settle(client).await;
         exit.outcome() == Outcome::Ok
     }
