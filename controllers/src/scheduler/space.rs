@@ -28,12 +28,12 @@ impl<'a> Taken<'a> {
         *sum = sum.saturating_add(bytes);
     }
 
-    /// The room that is left. An agent of an earlier version reports no space, and has its volumes on the disk of its
-    /// ephemeral storage. `None` if that is unknown too.
+    /// The room that is left. Without sized volumes, and for an agent of an earlier version, that is the disk of the ephemeral
+    /// storage. `None` if that is unknown too.
     pub(super) fn free(&self, node: &Node) -> Option<u64> {
         let reported = node.metadata.annotations.get(SPACE).and_then(|text| Space::parse(text));
         let disk = || u64::try_from(quantity::whole(node.status.allocatable.get("ephemeral-storage")?)?).ok();
-        let total = reported.map(|space| space.bytes).or_else(disk)?;
+        let total = reported.filter(|space| !space.is_advisory).map(|space| space.bytes).or_else(disk)?;
         let taken = [self.by_host.get(hostname(node)), self.by_node.get(node.metadata.name.as_str())];
         Some(taken.into_iter().flatten().fold(total, |free, taken| free.saturating_sub(*taken)))
     }
@@ -42,4 +42,23 @@ impl<'a> Taken<'a> {
 /// The value with which built-in volumes name a node.
 pub(super) fn hostname(node: &Node) -> &str {
     node.metadata.labels.get(HOSTNAME).unwrap_or(&node.metadata.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use json_tree::json;
+
+    use super::*;
+
+    #[test]
+    fn directories_need_not_fit_the_reported_room() {
+        for (is_advisory, expected) in [(false, 10), (true, 100)] {
+            let space = json!(Space { bytes: 10, has_images: true, is_advisory }).to_string();
+            let node = json!({
+                "metadata": {"name": "n", "annotations": {SPACE: space}},
+                "status": {"allocatable": {"ephemeral-storage": "100"}},
+            });
+            assert_eq!(Taken::default().free(&json_tree::from_value(node).unwrap()), Some(expected));
+        }
+    }
 }

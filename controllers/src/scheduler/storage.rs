@@ -13,7 +13,7 @@ use std::sync::Arc;
 use api_objects::copies::{self, LOCK};
 use api_objects::directories::{self, PROVISIONER, annotation};
 use api_objects::node_affinity::NodeSelector;
-use api_objects::provisioning::{SELECTED_NODE, volume_name};
+use api_objects::provisioning::{SELECTED_NODE, refusal, volume_name};
 use api_objects::tree::{at, list_at, str_at, strings_at};
 use json_tree::Value;
 use runtime::{Key, LabelSelector, View as _};
@@ -151,7 +151,9 @@ impl Storage {
 
     /// The size of the volume that the built-in provisioner has yet to create for an unbound claim.
     fn needed(&self, claim: &Object) -> u64 {
-        let is_local = self.class(claim).is_some_and(|class| class.tree["provisioner"] == PROVISIONER);
+        let is_local = self.class(claim).is_some_and(|class| {
+            class.tree["provisioner"] == PROVISIONER && refusal(&claim.tree, &class.tree).is_none()
+        });
         if !is_local || self.volumes.contains_key(&Key::new("", volume_name(&claim.tree))) {
             return 0;
         }

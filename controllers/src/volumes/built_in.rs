@@ -9,6 +9,7 @@ use api_objects::tree::{set, str_at};
 use json_tree::{Value, json};
 use runtime::{Key, Next, PatchKind, Regarding, Severity, View as _, failure};
 
+use super::event::warning;
 use super::growth::{self, Growth};
 use super::provision::{self, Facts, Provision};
 use super::{Binder, Object, SETTINGS, plan};
@@ -33,7 +34,12 @@ impl Binder {
             source: source.as_ref(),
         };
         match provision::step(&claim.tree, &facts) {
-            Provision::Create(volume) => self.create(claim, &volume).await?,
+            Provision::Create(volume) => {
+                self.create(claim, &volume).await?;
+                let note = provisioning::ignored_parameter(&class.tree)
+                    .map(|text| warning("UnknownParameter", text));
+                self.event(&resources::CLAIMS, claim, note.as_ref());
+            }
             Provision::Reschedule(note) => {
                 let mut free = claim.tree.clone();
                 free["metadata"]["annotations"].as_object_mut().map(|all| all.remove(SELECTED_NODE));

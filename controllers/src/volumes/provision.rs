@@ -56,23 +56,24 @@ pub(super) fn node_of<'a>(claim: &'a Value, class: &Value) -> Option<&'a str> {
 
 pub(super) fn step(claim: &Value, facts: &Facts<'_>) -> Provision {
     let Some(node) = facts.node else { return Provision::Reschedule(None) };
+    let space = Space::of(node).filter(|_| facts.is_sized);
+    let copy = space.map(|_| copies::FIRST);
+    let volume = provisioning::volume(claim, facts.class, provisioning::hostname(node), copy);
+    // Also for a claim that waits for data: the scheduler keeps its size free as long as it names the node.
+    if let Some(free) =
+        space.map(|space| space.free(facts.taken)).filter(|free| *free < copies::bytes(&volume))
+    {
+        let (node, free) = (str_at(node, "metadata.name"), copies::quantity(free));
+        let text = format!("the node {node} has only {free} for volumes; the scheduler chooses again");
+        return Provision::Reschedule(Some(warning("ProvisioningFailed", text)));
+    }
     if let Some(operation) = annotation(claim, FILLED_BY) {
         let text = format!("waiting for the operation {operation} to restore the data");
         return Provision::Wait(normal("Provisioning", text));
     }
-    if let Some(name) = provisioning::clone_source(claim) {
-        return Provision::Wait(of_clone(name, facts.source));
-    }
-    let space = Space::of(node).filter(|_| facts.is_sized);
-    let copy = space.map(|_| copies::FIRST);
-    let volume = provisioning::volume(claim, facts.class, provisioning::hostname(node), copy);
-    match space.map(|space| space.free(facts.taken)).filter(|free| *free < copies::bytes(&volume)) {
+    match provisioning::clone_source(claim) {
+        Some(name) => Provision::Wait(of_clone(name, facts.source)),
         None => Provision::Create(volume),
-        Some(free) => {
-            let (node, free) = (str_at(node, "metadata.name"), copies::quantity(free));
-            let text = format!("the node {node} has only {free} for volumes; the scheduler chooses again");
-            Provision::Reschedule(Some(warning("ProvisioningFailed", text)))
-        }
     }
 }
 
@@ -117,6 +118,9 @@ mod tests {
         ] {
             let facts = Facts { class: &storage_class(), node, taken, is_sized, source: None };
             assert_eq!(outcome(&claim(), &facts).split(';').next(), Some(expected));
+            let mut waiting = claim();
+            waiting["metadata"]["annotations"] = json!({FILLED_BY: "a1"});
+            assert_eq!(outcome(&waiting, &facts).starts_with("again"), expected.starts_with("again"));
         }
     }
 

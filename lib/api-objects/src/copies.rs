@@ -57,6 +57,9 @@ pub struct Space {
     pub bytes: u64,
     /// Whether the node can mount images. Otherwise its copies are directories without a limit.
     pub has_images: bool,
+    /// Whether [`SETTING`] is off. New volumes are then directories, which need not fit `bytes`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_advisory: bool,
 }
 
 impl Place {

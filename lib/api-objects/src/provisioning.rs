@@ -53,13 +53,21 @@ pub fn refusal(claim: &Value, class: &Value) -> Option<String> {
         );
     }
     entries_at(class, "parameters").into_iter().find_map(|(name, value)| {
-        let problem = match PARAMETERS.iter().find(|(known, _)| *known == name) {
-            Some((_, values)) if values.contains(&value) => return None,
-            Some((_, values)) => format!("is {value:?}, and must be one of {}", values.join(", ")),
-            None => format!("is unknown; there are {} and {RECOVER}", FILE_SYSTEM.0),
-        };
+        let (_, values) =
+            PARAMETERS.iter().find(|(known, values)| *known == name && !values.contains(&value))?;
+        let problem = format!("is {value:?}, and must be one of {}", values.join(", "));
         Some(format!("the parameter {name} {problem}; create the class again with correct parameters"))
     })
+}
+
+/// A warning about a parameter that has no effect. It is no reason to refuse, because earlier versions ignored all parameters.
+pub fn ignored_parameter(class: &Value) -> Option<String> {
+    let mut names = entries_at(class, "parameters").into_iter().map(|(name, _)| name);
+    let name = names.find(|name| PARAMETERS.iter().all(|(known, _)| known != name))?;
+    Some(format!(
+        "the parameter {name} of the class is unknown and has no effect; there are {} and {RECOVER}",
+        FILE_SYSTEM.0
+    ))
 }
 
 /// Whether the volumes of a class start elsewhere from their backups when their node is out of service.
@@ -143,11 +151,14 @@ mod tests {
             (json!({"volumeMode": "Block"}), json!({}), "block devices"),
             (json!({}), json!({"fsType": "zfs"}), "fsType is \"zfs\", and must be one of ext4, xfs"),
             (json!({}), json!({RECOVER: "yes"}), "must be one of true, false"),
-            (json!({}), json!({"fstype": "xfs"}), "fstype is unknown"),
+            (json!({}), json!({"fstype": "xfs"}), ""),
         ] {
             let claim = json!({"metadata": {"namespace": "a"}, "spec": spec});
             let found = refusal(&claim, &json!({"parameters": parameters})).unwrap_or_default();
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{claim}: {found}");
         }
+        let warning = |name: &str| ignored_parameter(&json!({"parameters": {name: "xfs"}}));
+        assert!(warning("fstype").is_some_and(|text| text.contains("fstype of the class is unknown")));
+        assert_eq!(warning("fsType"), None);
     }
 }

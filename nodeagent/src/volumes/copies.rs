@@ -321,7 +321,7 @@ pub fn space(room: Room, copies: &[Listed], loose: u64) -> Space {
     let free =
         (room.available + loose).saturating_sub(room.kept() + images().map(|image| image.holes).sum::<u64>());
     let bytes = geometry::sizes_within(free) + images().map(|image| image.size).sum::<u64>();
-    Space { bytes, has_images: image::support(Path::new(ROOT)).obstacle.is_none() }
+    Space { bytes, has_images: image::support(Path::new(ROOT)).obstacle.is_none(), is_advisory: false }
 }
 
 /// Unmounts all images, which frees their loop devices. No agent may run.

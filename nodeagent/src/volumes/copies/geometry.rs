@@ -94,9 +94,9 @@ impl Format {
     }
 }
 
-/// The sum of sizes of the volumes whose images fit into `bytes`, unless the volumes are small.
+/// The sum of sizes of the volumes whose images fit into `bytes`, unless the volumes are small. A volume of 1 GiB takes 13 % more.
 pub(super) fn sizes_within(bytes: u64) -> u64 {
-    bytes / 107 * 100
+    bytes / 114 * 100
 }
 
 fn journal_bytes(bytes: u64) -> u64 {

@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use api_objects::copies::{OVERSIZED, Place, SPACE, STRAY, Space};
+use api_objects::copies::{OVERSIZED, Place, SETTING, SPACE, STRAY, Space};
 use api_objects::directories::ROOT;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
@@ -23,6 +23,8 @@ const LISTED_MAX: usize = 50;
 const STRAYS_EVERY: Duration = Duration::from_mins(2);
 /// Time until a suspicion is checked again. During a move, no volume names one of the two copies for a moment.
 const CONFIRM_AFTER: Duration = Duration::from_secs(20);
+/// Time between two reads of the settings of the cluster.
+const SETTINGS_EVERY: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 pub(super) struct Reporter {
@@ -31,12 +33,22 @@ pub(super) struct Reporter {
     /// The copies that no volume named at the last check, and whether that was so at the check before.
     strays: BTreeMap<Place, bool>,
     checked: Option<Instant>,
+    /// Whether the cluster has no sized volumes, and when that was read.
+    advisory: Option<(bool, Instant)>,
 }
 
 /// The value of [`SPACE`] for a Node that has none. It reads no directory, and therefore errs on the side of less room.
 pub async fn first_space(shared: &Shared) -> String {
     let room = Gauge::new(shared).await.read();
-    json!(copies::space(room, &copies::list().unwrap_or_default(), 0)).to_string()
+    let is_advisory = is_advisory(shared).await.unwrap_or(false);
+    json!(Space { is_advisory, ..copies::space(room, &copies::list().unwrap_or_default(), 0) }).to_string()
+}
+
+/// `None` if the settings cannot be read.
+async fn is_advisory(shared: &Shared) -> Option<bool> {
+    let settings = shared.objects.config_map("kube-system", super::SETTINGS).await.ok()?;
+    let value = settings.and_then(|settings| settings.data?.remove(SETTING.0));
+    Some(value.is_none_or(|value| value.trim() != "true"))
 }
 
 impl Reporter {
@@ -46,8 +58,11 @@ impl Reporter {
         let loose = self.deleted_bytes().await? + directories.values().map(|one| one.used.bytes).sum::<u64>();
         let (gauge, all) = (Gauge::new(shared).await, copies::list()?);
         let mut changes = BTreeMap::<&str, Value>::new();
-        let space = copies::space(gauge.read(), &all, loose);
-        if annotation(SPACE).and_then(Space::parse).is_none_or(|reported| differs(reported, space)) {
+        let reported = annotation(SPACE).and_then(Space::parse);
+        let is_advisory = self.is_advisory(shared, reported.is_some_and(|space| space.is_advisory)).await;
+        let space = Space { is_advisory, ..copies::space(gauge.read(), &all, loose) };
+        let of_images = all.iter().filter_map(|copy| Some(copy.image?.size)).sum();
+        if reported.is_none_or(|reported| differs(reported, space, of_images)) {
             changes.insert(SPACE, json!(space).to_string().into());
         }
         let of_directories =
@@ -66,6 +81,13 @@ impl Reporter {
         } else {
             deleted::patch_node(shared, json!({ "annotations": changes })).await
         }
+    }
+
+    async fn is_advisory(&mut self, shared: &Shared, reported: bool) -> bool {
+        if self.advisory.is_none_or(|(_, read)| read.elapsed() >= SETTINGS_EVERY) {
+            self.advisory = Some((is_advisory(shared).await.unwrap_or(reported), Instant::now()));
+        }
+        self.advisory.is_some_and(|(is_advisory, _)| is_advisory)
     }
 
     async fn deleted_bytes(&mut self) -> io::Result<u64> {
@@ -101,10 +123,11 @@ impl Reporter {
     }
 }
 
-/// Whether the room has changed by more than 5 %.
-fn differs(reported: Space, present: Space) -> bool {
-    reported.has_images != present.has_images
-        || reported.bytes.abs_diff(present.bytes) > (reported.bytes.max(present.bytes) / 20).max(8 << 20)
+/// Whether the room beside the images has changed by more than 5 %.
+fn differs(reported: Space, present: Space, of_images: u64) -> bool {
+    let free = reported.bytes.max(present.bytes).saturating_sub(of_images);
+    reported != Space { bytes: reported.bytes, ..present }
+        || reported.bytes.abs_diff(present.bytes) > (free / 20).max(8 << 20)
 }
 
 /// The used part of the size of a mounted image, and the size.
@@ -157,9 +180,11 @@ mod tests {
 
     #[test]
     fn small_changes_of_the_room_are_not_reported() {
-        let space = |gib: u64| Space { bytes: gib << 30, has_images: true };
-        assert!(!differs(space(100), space(96)));
-        assert!(differs(space(100), space(94)));
-        assert!(differs(space(100), Space { has_images: false, ..space(100) }));
+        let space = |gib: u64| Space { bytes: gib << 30, has_images: true, is_advisory: false };
+        assert!(!differs(space(100), space(96), 0));
+        assert!(differs(space(100), space(94), 0));
+        assert!(differs(space(100), space(96), 90 << 30));
+        assert!(differs(space(100), Space { has_images: false, ..space(100) }, 0));
+        assert!(differs(space(100), Space { is_advisory: true, ..space(100) }, 0));
     }
 }
