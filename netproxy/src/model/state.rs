@@ -38,6 +38,8 @@ pub struct State {
     /// The Services of which addresses were left out.
     shortened: BTreeSet<ServiceId>,
     slices: BTreeMap<ServiceId, BTreeMap<String, Slice>>,
+    /// The number of endpoints in all slices of a Service.
+    backend_counts: BTreeMap<ServiceId, usize>,
     /// The API lets several Services have the same external address and port. The first one gets the packets.
     claims: BTreeMap<Socket, Vec<(Claim, ServiceId)>>,
 }
@@ -81,8 +83,7 @@ impl State {
 
     /// Serves the Services that fit after the change of one. Returns those whose frontends may have changed.
     fn weigh(&mut self, id: &ServiceId) -> BTreeSet<ServiceId> {
-        let slices = self.slices.get(id).into_iter().flat_map(BTreeMap::values);
-        let backends = slices.map(|slice| slice.endpoints.len()).sum();
+        let backends = self.backend_counts.get(id).copied().unwrap_or(0);
         let weight = self.services.get(id).or(self.left_out.get(id)).map(|service| weight(service, backends));
         let mut changed = BTreeSet::new();
         for name in self.budgets.set(&id.namespace, &id.name, weight) {
@@ -143,16 +144,21 @@ impl State {
     pub fn set_slice(&mut self, mut slice: Slice) -> BTreeSet<ServiceId> {
         self.openings.shorten(&mut slice);
         let service = slice.service.clone();
-        self.slices.entry(service.clone()).or_default().insert(slice.name.clone(), slice);
+        let count = self.backend_counts.entry(service.clone()).or_default();
+        *count += slice.endpoints.len();
+        let before = self.slices.entry(service.clone()).or_default().insert(slice.name.clone(), slice);
+        *count -= before.map_or(0, |slice| slice.endpoints.len());
         self.weigh(&service)
     }
 
     /// Removes an EndpointSlice. Returns the Services whose frontends may have changed.
     pub fn remove_slice(&mut self, service: &ServiceId, name: &str) -> BTreeSet<ServiceId> {
         if let Some(slices) = self.slices.get_mut(service) {
-            slices.remove(name);
+            let removed = slices.remove(name).map_or(0, |slice| slice.endpoints.len());
+            self.backend_counts.entry(service.clone()).and_modify(|count| *count -= removed);
             if slices.is_empty() {
                 self.slices.remove(service);
+                self.backend_counts.remove(service);
             }
         }
         self.weigh(service)
