@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use api_objects::directories::{self, USED};
 use api_objects::tree::str_at;
+use jiff::Timestamp;
 use runtime::{Cache, Client, Key, Next, Queue, Reconcile, failure};
 
 use crate::views::{Binding, Pod, WithTree};
@@ -36,9 +37,15 @@ pub(super) fn start(starter: &mut Starter<'_>, (claims, volumes): (&Objects, &Ob
     starter.work(Arc::new(marker), queue, 1, ready);
 }
 
-/// A pod can fail without having had its volumes.
+/// A pod can fail without having had its volumes. A container that never started reports the Unix epoch or no time.
 fn has_run(pod: &Pod) -> bool {
+    let mut containers =
+        pod.status.init_container_statuses.iter().chain(pod.status.container_statuses.iter());
     matches!(pod.status.phase.as_str(), "Running" | "Succeeded")
+        || containers.any(|container| {
+            let started = container.state.terminated.as_ref().and_then(|end| end.started_at);
+            container.state.running.is_some() || started > Some(Timestamp::UNIX_EPOCH)
+        })
 }
 
 impl Reconcile for Marker {
@@ -78,5 +85,29 @@ impl Reconcile for Marker {
             }
         }
         result.map(|()| next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use json_tree::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_has_run_once_any_container_has_started() {
+        for (state, expected) in [
+            (json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}), true),
+            (json!({"terminated": {"startedAt": "2026-01-01T00:00:00Z"}}), true),
+            (json!({"terminated": {"startedAt": "1970-01-01T00:00:00Z"}}), false),
+            (json!({"terminated": {"startedAt": null}}), false),
+            (json!({"waiting": {}}), false),
+        ] {
+            for list in ["containerStatuses", "initContainerStatuses"] {
+                let mut pod = json!({"metadata": {"name": "p"}, "status": {"phase": "Failed"}});
+                pod["status"][list] = json!([{"state": state}]);
+                assert_eq!(has_run(&json_tree::from_value(pod).expect("a pod")), expected, "{state}");
+            }
+        }
     }
 }

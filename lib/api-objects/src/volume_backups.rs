@@ -7,6 +7,7 @@ use json_tree::Value;
 use serde::{Deserialize, Serialize};
 
 use crate::directories::{self, annotation};
+use crate::tree::list_at;
 
 /// The setting of the cluster with the interval of volumes whose claims name none, and its default.
 pub const SETTING: (&str, &str) = ("volume-backup-interval", NEVER);
@@ -59,9 +60,17 @@ impl Status {
     }
 }
 
-/// The interval of a claim's volume, given the value of [`SETTING`]. `None` is [`NEVER`].
+/// The interval of a claim's volume, given the value of [`SETTING`]. `None` is [`NEVER`]. The setting does not apply to the claim
+/// of an ephemeral volume, which ends with its pod.
 pub fn interval_of(claim: &Value, setting: &str) -> Option<Duration> {
+    let setting = if is_ephemeral(claim) { NEVER } else { setting };
     annotation(claim, INTERVAL).into_iter().chain([setting]).find_map(|text| interval(text).ok()).flatten()
+}
+
+/// Whether a claim is that of a generic ephemeral volume.
+pub fn is_ephemeral(claim: &Value) -> bool {
+    let is_its_pod = |owner: &Value| owner["kind"] == "Pod" && owner["controller"] == true;
+    list_at(claim, "metadata.ownerReferences").iter().any(is_its_pod)
 }
 
 /// Reads a value of [`SETTING`] or [`INTERVAL`]. `None` is [`NEVER`].

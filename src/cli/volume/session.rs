@@ -217,7 +217,8 @@ impl<'a> Session<'a> {
         } else {
             first.id.rsplit_once('-').map_or(&*first.id, |(id, _)| id)
         };
-        let (mut step, mut latest) = (self.progress.step(&state(operations)), operations.to_vec());
+        // A failed step shows its first text again, so that names no state.
+        let (mut step, mut latest) = (self.progress.step(&format!("operation {id}")), operations.to_vec());
         let following = async {
             while !latest.iter().all(|one| one.record.phase.is_finished()) {
                 sleep(POLL_EVERY).await;

@@ -62,13 +62,19 @@ pub(crate) struct ContainerStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
 pub(crate) struct ContainerState {
+    pub(crate) running: Option<Running>,
     pub(crate) terminated: Option<Terminated>,
 }
+
+/// It lacks the time of the start, so that pods can share their statuses.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Deserialize)]
+pub(crate) struct Running {}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Terminated {
     pub(crate) exit_code: i32,
+    pub(crate) started_at: Option<Timestamp>,
     pub(crate) finished_at: Option<Timestamp>,
 }
 

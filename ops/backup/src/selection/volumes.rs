@@ -171,8 +171,12 @@ fn is_at_home(claim: &Key, States { now, then, .. }: States<'_>) -> bool {
 
 /// A backup may go into another namespace only if its volume has gone there too, as after an undelete.
 fn check_home(claim: &Key, was: &Value, states: States<'_>) -> Result<(), Failure> {
-    let has_it = tree(states, states.now, claim)
-        .is_some_and(|now| now["spec"]["volumeName"] == was["metadata"]["name"]);
+    // A tenant can write any name into a claim, so the volume must name the claim too.
+    let has_it = tree(states, states.now, claim).is_some_and(|now| {
+        let volume = tree(states, states.now, &Key::new(VOLUMES, "", text(&was["metadata"]["name"])));
+        now["spec"]["volumeName"] == was["metadata"]["name"]
+            && volume.is_some_and(|volume| directories::claim_uid(&volume) == text(&now["metadata"]["uid"]))
+    });
     if has_it || is_at_home(claim, states) { Ok(()) } else { Err(of_earlier_namespace(claim)) }
 }
 

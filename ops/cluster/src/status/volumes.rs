@@ -120,7 +120,7 @@ impl Volumes {
             let setting = self.interval.as_deref().unwrap_or(SETTING.1);
             let Some(interval) = volume_backups::interval_of(object, setting) else {
                 let is_chosen = self.interval.is_some() || annotation(object, INTERVAL).is_some();
-                excluded.extend((!is_chosen).then(|| claim(volume)));
+                excluded.extend((!is_chosen && !volume_backups::is_ephemeral(object)).then(|| claim(volume)));
                 continue;
             };
             let is_late = |since: Timestamp| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api_objects::copies::Place;
 use api_objects::directories::{self, annotation};
 use api_objects::tree::str_at;
-use api_objects::volume_backups::{INTERVAL, SETTING, interval, interval_of};
+use api_objects::volume_backups::{INTERVAL, SETTING, interval, interval_of, is_ephemeral};
 use apiserver::SETTINGS_NAME;
 use command::failure::{Failure, Step as _};
 use json_tree::Value;
@@ -24,7 +24,7 @@ pub struct Coverage {
     pub interval: Option<Duration>,
     /// The built-in volumes that are backed up, without those that no pod has used.
     pub included: Vec<Value>,
-    /// The number of used built-in volumes whose interval is `never`.
+    /// The number of used built-in volumes whose interval is `never`, without ephemeral ones.
     pub excluded: usize,
     /// The number of volumes of other provisioners.
     pub foreign: usize,
@@ -53,7 +53,9 @@ impl Coverage {
                 None => {}
                 Some(_) if Place::of(&volume).is_none() => coverage.foreign += 1,
                 Some(_) if annotation(&volume, directories::USED).is_none() => {}
-                Some(claim) if interval_of(claim, setting).is_none() => coverage.excluded += 1,
+                Some(claim) if interval_of(claim, setting).is_none() => {
+                    coverage.excluded += usize::from(!is_ephemeral(claim))
+                }
                 Some(_) => coverage.included.push(volume),
             }
         }
@@ -119,5 +121,13 @@ mod tests {
         }
         let mistaken = claims.iter().filter(|claim| mistake(claim).is_some());
         assert_eq!(Vec::from_iter(mistaken.map(|claim| str_at(claim, "metadata.uid"))), ["wrong"]);
+    }
+
+    #[test]
+    fn an_ephemeral_volume_is_backed_up_only_with_its_own_interval() {
+        let mut claim = json!({"metadata": {"ownerReferences": [{"kind": "Pod", "controller": true}]}});
+        assert_eq!(interval_of(&claim, "1h"), None);
+        claim["metadata"]["annotations"] = json!({INTERVAL: "5m"});
+        assert_eq!(interval_of(&claim, "1h"), Some(Duration::from_mins(5)));
     }
 }

@@ -62,15 +62,22 @@ pub fn back_up<'a>(
             .concat(),
         };
         let order = Order::Backup(group.iter().map(source).collect());
-        let outcome = serve(context, (&node, order), (&repositories, Rights::Append), progress).await?;
+        let mut outcome = serve(context, (&node, order), (&repositories, Rights::Append), progress).await?;
         if outcome.snapshots.len() != group.len() {
             return Err(Failure::new(Code::Other, format!("node {node} has not backed up all volumes")));
         }
         for warning in &outcome.warnings {
             context.event(first, Severity::Warning, "BackupWarning", status::shortened(warning));
         }
+        let is_on_same_host = plan::is_on_host(&context.own(), &node) && folder.is_on_this_host().await;
         if repository::destination(&context.state()).is_none_or(|scheduled| scheduled == destination) {
-            record(context, (group, &node), destination, &outcome).await;
+            record(context, group, (destination, is_on_same_host), &outcome).await;
+        }
+        if is_on_same_host && kind == Kind::Manual {
+            outcome.warnings.push(format!(
+                "the backup of {} is on the host of its volume, and is no protection against the loss of {node}; copy it elsewhere",
+                first.label()
+            ));
         }
         Ok(outcome)
     })
@@ -170,10 +177,13 @@ async fn serve(
     })
 }
 
-async fn record(context: &Context, (group, node): (&[Volume], &str), destination: &Path, outcome: &Outcome) {
+async fn record(
+    context: &Context,
+    group: &[Volume],
+    (destination, is_on_same_host): (&Path, bool),
+    outcome: &Outcome,
+) {
     let own = context.own();
-    let is_on_same_host =
-        plan::is_on_host(&own, node) && Destination::new(destination).is_on_this_host().await;
     for (volume, snapshot) in group.iter().zip(&outcome.snapshots) {
         let last = Completed {
             time: snapshot.time,

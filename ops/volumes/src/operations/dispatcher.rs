@@ -240,8 +240,11 @@ async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Resul
     let record = &operation.record;
     let (destinations, sources) = {
         let objects = environment.objects();
-        let sources =
-            record.claims.iter().map(|claim| (claim.name.clone(), offers::source(&*objects, record, claim)));
+        let sources = record.claims.iter().map(|claim| {
+            let volume = offers::source(&*objects, record, claim);
+            let copy = offers::copy(&*objects, &volume);
+            offers::Backups { claim: claim.name.clone(), volume, copy, snapshots: Vec::new() }
+        });
         (offers::destinations(&*objects, record, environment.destination()), Vec::from_iter(sources))
     };
     let mut all = Vec::new();
@@ -266,13 +269,13 @@ async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Resul
 async fn listed(
     environment: &dyn Environment,
     destination: &Path,
-    sources: &[(String, String)],
+    sources: &[offers::Backups],
 ) -> Result<Vec<offers::Backups>, Failure> {
     let mut found = Vec::new();
-    for (claim, volume) in sources {
-        if api_objects::directories::is_name(volume) {
-            let snapshots = environment.snapshots(destination, volume).await?;
-            found.push(offers::Backups { claim: claim.clone(), volume: volume.clone(), snapshots });
+    for source in sources {
+        if api_objects::directories::is_name(&source.volume) {
+            let snapshots = environment.snapshots(destination, &source.volume).await?;
+            found.push(offers::Backups { snapshots, ..source.clone() });
         }
     }
     Ok(found)

@@ -175,7 +175,10 @@ fn the_data_comes_from_the_volume_that_the_claim_had_then() {
     }
     let refusal = plan(&shop(true), &then, &[namespace("2"), claim("b", "pvc-b")]).err().expect("a refusal");
     assert!(refusal.summary().contains("belongs to an earlier namespace"), "{refusal}");
-    assert!(plan(&shop(true), &then, &[namespace("2"), claim("b", "pvc-a")]).is_ok(), "after an undelete");
+    let now = |owner| [namespace("2"), claim("b", "pvc-a"), volume(PROVISIONER, "Delete", owner)];
+    assert!(plan(&shop(true), &then, &now("b")).is_ok(), "after an undelete");
+    assert!(plan(&shop(true), &then, &now("a")).is_err(), "the claim only names the volume");
+    assert!(plan(&shop(true), &then, &now("b")[..2]).is_err(), "the volume is gone");
 }
 
 #[test]

@@ -101,6 +101,15 @@ fn backups_count_only_with_a_schedule() {
 }
 
 #[test]
+fn an_ephemeral_volume_needs_no_backup() {
+    for mut all in [ready(), Volumes { interval: None, ..ready() }] {
+        let claim = all.claims.get_mut("u").expect("the claim");
+        claim["metadata"]["ownerReferences"] = json!([{"kind": "Pod", "controller": true}]);
+        check(&all, true, &[]);
+    }
+}
+
+#[test]
 fn what_a_node_reports_is_named_by_its_claim() {
     for (key, value, expected) in [
         (

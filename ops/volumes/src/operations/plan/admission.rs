@@ -1,12 +1,13 @@
 //! Decides whether a pending operation begins an attempt, waits or is refused. It changes nothing but the record.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api_objects::copies::{self, FILE_SYSTEM, LOCK, Place};
 use api_objects::directories::{self, PROVISIONER, annotation};
 use api_objects::provisioning::{self, SELECTED_NODE};
 use api_objects::tree::{at, list_at, str_at};
-use api_objects::volume_backups::Status;
+use api_objects::volume_backups::{Completed, Status};
 use command::failure::{Code, Failure};
 use jiff::Timestamp;
 use json_tree::Value;
@@ -194,6 +195,8 @@ impl Admission<'_> {
         objects::uid(&object).clone_into(&mut claim.uid);
         claim.volume = match str_at(&object, "spec.volumeName") {
             "" => provisioning::volume_name(&object),
+            // A tenant may have written that name, and a volume gets the backups of its name.
+            _ if *kind == Kind::Clone => return Ok(None),
             name => name.to_owned(),
         };
         match (self.objects.get(VOLUMES, "", &claim.volume), kind) {
@@ -236,6 +239,15 @@ impl Admission<'_> {
         if !directories::is_name(&claim.volume) || !["", PROVISIONER].contains(&str_at(&class, "provisioner"))
         {
             return Err(not_built_in(label).into());
+        }
+        let is_its_own = claim.volume == claim.source || claim.volume == provisioning::volume_name(object);
+        if !claim.source.is_empty() && !is_its_own {
+            return Err(conflict(format!(
+                "the claim {label} names the volume {}, which does not exist",
+                claim.volume
+            ))
+            .fix("delete the claim, and repeat the command")
+            .into());
         }
         if let Some(why) = provisioning::refusal(object, &class) {
             return Err(conflict(format!("cannot create a volume for the claim {label}")).why(why).into());
@@ -285,7 +297,7 @@ impl Admission<'_> {
             };
             (claim.snapshot, claim.time) = (snapshot.clone(), Some(*time));
             claim.source = offers::source(self.objects, &self.record, &claim);
-            self.compare_with_source(&mut claim, *time);
+            self.compare_with_source(&mut claim, *time)?;
             self.record.claims.push(claim);
         }
         if let Some(name) = self.record.skipped.first().filter(|_| self.record.is_automatic) {
@@ -300,19 +312,35 @@ impl Admission<'_> {
         Ok(())
     }
 
-    fn compare_with_source(&mut self, claim: &mut Claim, time: Timestamp) {
-        let Some(source) = self.objects.get(VOLUMES, "", &claim.source) else { return };
+    fn compare_with_source(&mut self, claim: &mut Claim, time: Timestamp) -> Result<(), Failure> {
+        let Some(source) = self.objects.get(VOLUMES, "", &claim.source) else { return Ok(()) };
         // An old directory may hold more than its size. Only a move, which can refuse, gives it a limit.
         if Place::of(&source).is_some_and(|place| place.copy.is_none()) {
             claim.file_system = Some("directory".to_owned());
         }
-        let is_missed = |last: &Timestamp| *last > time && self.record.at.is_none_or(|at| *last <= at);
-        if let Some(last) = Status::of(&source).last.map(|last| last.time).filter(is_missed) {
-            let name = &claim.name;
+        let Some(Completed { time: last, server, is_on_same_host, .. }) = Status::of(&source).last else {
+            return Ok(());
+        };
+        let (name, at) = (&claim.name, self.record.at);
+        if last > time && self.record.is_automatic {
+            let node = self.record.lost.as_deref().unwrap_or_default();
+            let place = if is_on_same_host { "it is on the host" } else { "it was written by the server" };
+            // The event of the claim shows no fix.
+            return Err(Failure::new(Code::Unavailable, format!("the newest backup of {name}, of {last:.0}, was not found"))
+                .why(format!(
+                    "{place} {server}; to accept the data of {time:.0}, run `kontiki volume recover --from-node {node}`"
+                )));
+        }
+        if last > time && at.is_none_or(|at| last <= at) {
             self.warn(format!(
                 "{name} has a newer backup of {last:.0}, which was not found or lacks other volumes of its pods"
             ));
+        } else if last < time && at.is_none() {
+            self.warn(format!(
+                "the backup of {name} is newer than the last one that its volume records, of {last:.0}; check that no other cluster writes to the destination"
+            ));
         }
+        Ok(())
     }
 
     /// One operation at a time has a volume, also as the source of a clone.
@@ -437,6 +465,9 @@ impl Admission<'_> {
             others.filter_map(|name| volumes::bound(self.objects, namespace, &name)).map(host),
         );
         preferred.extend(staying.iter().flat_map(|claim| &claim.to).map(|to| to.host.clone()));
+        if pods.is_empty() && preferred.is_empty() {
+            preferred.extend(self.host_of_neighbors(leaving));
+        }
         if preferred.is_empty() {
             preferred.extend(
                 leaving.iter().filter_map(|claim| self.objects.get(VOLUMES, "", &claim.source)).map(host),
@@ -471,6 +502,22 @@ impl Admission<'_> {
                 .fix("remove this obstacle, or choose another node")),
             None => Ok(node.location(self.inputs.copy)),
         }
+    }
+
+    /// Where other claims of the namespace have gone from the same host, preferably ones without pods. A workload that has no
+    /// pod at the moment may need them together.
+    fn host_of_neighbors(&self, leaving: &[Claim]) -> Option<String> {
+        let (own, from) = (&self.record, leaving.iter().find_map(|claim| claim.from.as_ref())?);
+        let used =
+            BTreeSet::from_iter(pods::unfinished(self.objects, &own.namespace).iter().flat_map(claims_of));
+        let records = self.inputs.operations.iter().map(|other| &other.record);
+        let neighbors = records
+            .filter(|other| other.namespace == own.namespace && other.is_dry_run == own.is_dry_run)
+            .flat_map(|other| &other.claims)
+            .filter(|claim| claim.from.as_ref().is_some_and(|other| other.host == from.host))
+            .filter_map(|claim| Some((!used.contains(&claim.name), &claim.to.as_ref()?.host)))
+            .filter(|(_, host)| **host != from.host);
+        neighbors.max_by_key(|(is_idle, _)| *is_idle).map(|(_, host)| host.clone())
     }
 
     /// A restored cluster waits instead: its nodes may still be joining, and its server may lack the credentials of a bucket.

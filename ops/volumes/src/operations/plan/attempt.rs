@@ -345,6 +345,9 @@ pub(crate) fn roll_back(
     now: Timestamp,
 ) -> Vec<Write> {
     let (mut record, mut writes) = (operation.record.clone(), Vec::new());
+    // The schedule may have backed up the unwanted data during this attempt, and the next one must not choose that.
+    let chosen = record.claims.iter().filter_map(|claim| claim.time).max();
+    let at = record.at.or(chosen.filter(|_| record.kind == Kind::Restore));
     for claim in &mut record.claims {
         let volume = objects.get(VOLUMES, "", &claim.volume);
         let unnamed =
@@ -361,6 +364,7 @@ pub(crate) fn roll_back(
         Abort::Cancel => record.ended(Phase::Cancelled, None, now),
         Abort::Retry(failure) if record.attempt < ATTEMPTS_MAX => Record {
             phase: Phase::Pending,
+            at,
             message: format!("beginning again: {}", failure.summary()),
             ..record
         },

@@ -3,18 +3,23 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use api_objects::copies::Place;
 use api_objects::tree::str_at;
 use api_objects::volume_backups::Status;
 use jiff::Timestamp;
 use volume_data::orders::Snapshot;
 
+use crate::backups::tag;
 use crate::operations::objects::{CLAIMS, Objects, VOLUMES};
 use crate::operations::record::{Claim, Offer, Record};
 
 /// The backups that one destination has for a claim.
+#[derive(Clone)]
 pub(crate) struct Backups {
     pub(crate) claim: String,
     pub(crate) volume: String,
+    /// The copy that the volume names now.
+    pub(crate) copy: Option<String>,
     pub(crate) snapshots: Vec<Snapshot>,
 }
 
@@ -25,6 +30,11 @@ pub(crate) fn source(objects: &dyn Objects, record: &Record, claim: &Claim) -> S
     }
     str_at(&objects.get(CLAIMS, &record.namespace, &claim.name).unwrap_or_default(), "spec.volumeName")
         .to_owned()
+}
+
+/// The copy that a volume names now.
+pub(crate) fn copy(objects: &dyn Objects, volume: &str) -> Option<String> {
+    Place::of(&objects.get(VOLUMES, "", volume)?)?.copy
 }
 
 /// Where backups may be: as the request says, or else at the schedule's destination and at that of the last backups.
@@ -49,6 +59,9 @@ pub(crate) fn destinations(
 /// The newest backup of each claim. A backup that was made together with another of these volumes counts only if that one has its
 /// part too, so the volumes of a pod get one instant. An old common instant is not preferred to backups that were made alone,
 /// which would lose all that was written since.
+///
+/// Without a time, the backups of the present copy come first. A cluster that was restored for a trial has other copies, and may
+/// write to the same repositories.
 pub(crate) fn pick(all: &[Backups], at: Option<Timestamp>) -> BTreeMap<String, (String, Timestamp)> {
     let is_whole = |snapshot: &Snapshot| {
         let is_partner = |other: &&Backups| {
@@ -60,7 +73,9 @@ pub(crate) fn pick(all: &[Backups], at: Option<Timestamp>) -> BTreeMap<String, (
     };
     let best = |own: &Backups| {
         let early = own.snapshots.iter().filter(|snapshot| at.is_none_or(|at| snapshot.time <= at));
-        let snapshot = early.max_by_key(|snapshot| (is_whole(snapshot), snapshot.time))?;
+        let is_present = |snapshot: &Snapshot| at.is_none() && tag(snapshot, "copy") == own.copy.as_deref();
+        let snapshot =
+            early.max_by_key(|snapshot| (is_whole(snapshot), is_present(snapshot), snapshot.time))?;
         Some((own.claim.clone(), (snapshot.id.clone(), snapshot.time)))
     };
     all.iter().filter_map(best).collect()

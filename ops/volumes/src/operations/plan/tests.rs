@@ -257,6 +257,7 @@ fn half_of_a_backup_is_not_restored() {
         offers::Backups {
             claim: own.to_owned(),
             volume: own.to_owned(),
+            copy: None,
             snapshots: text.split_whitespace().map(snapshot).collect(),
         }
     };
@@ -272,6 +273,78 @@ fn half_of_a_backup_is_not_restored() {
             offers::pick(&[backups(("a", "b"), a), backups(("b", "a"), b)], Some(Timestamp::constant(at, 0)));
         assert_eq!(picked.into_values().map(|(id, _)| id).collect::<String>(), expected, "{a} | {b}");
     }
+}
+
+#[test]
+fn the_latest_backup_is_one_of_the_present_copy_if_that_has_any() {
+    let snapshot = |(second, copy): (i64, &str)| Snapshot {
+        id: copy.to_owned(),
+        time: Timestamp::constant(second, 0),
+        bytes: 0,
+        tags: vec![format!("copy={copy}")],
+    };
+    for (copy, at, expected) in
+        [("first", None, "first"), ("moved", None, "trial"), ("first", Some(NOW), "trial")]
+    {
+        let snapshots = [(1, "first"), (2, "trial")].map(snapshot).into();
+        let own =
+            offers::Backups { claim: "a".into(), volume: "a".into(), copy: Some(copy.into()), snapshots };
+        assert_eq!(offers::pick(&[own], at)["a"].0, expected);
+    }
+}
+
+#[test]
+fn only_a_user_recovers_from_an_older_backup_than_the_recorded_one() {
+    for (second, is_automatic, phase, part) in [
+        (100, true, Phase::Copying, ""),
+        (101, true, Phase::Failed, "kontiki volume recover --from-node m"),
+        (101, false, Phase::Copying, "has a newer backup"),
+        (99, false, Phase::Copying, "no other cluster"),
+    ] {
+        let time = Timestamp::constant(second, 0);
+        let last = json!({"time": time, "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 1, "bytes": 1});
+        let saved = json!({"metadata": {"annotations": {STATUS: json!({ "last": last }).to_string()}}});
+        let objects = cluster(&json!({"nodes/m": ready("Unknown"), "persistentvolumes/pvc-a": saved}));
+        let request = json!({"kind": "recover", "lost": "m", "isAutomatic": is_automatic});
+        let record = admit(&objects, &request, &[]).unwrap();
+        let said = record.message + &record.warnings.concat();
+        assert!(record.phase == phase && said.contains(part) && said.is_empty() == part.is_empty(), "{said}");
+    }
+}
+
+#[test]
+fn a_repeated_restore_takes_no_later_backup() {
+    let objects = cluster(&json!({}));
+    let begun =
+        Operation::of(admit(&objects, &json!({"kind": "restore"}), &[]).unwrap().config_map("x")).unwrap();
+    let abort = attempt::Abort::Retry(admission::disabled());
+    let write = attempt::roll_back(&objects, &begun, abort, Timestamp::MAX).pop().unwrap();
+    let Change::Put(object) = write.change else { panic!("the record is not written") };
+    let record = Operation::of(object).unwrap().record;
+    assert_eq!((record.phase, record.at), (Phase::Pending, Some(NOW)));
+}
+
+#[test]
+fn claims_without_pods_follow_the_others_of_their_namespace() {
+    let mut objects = cluster(&json!({"pods/set": null}));
+    objects.insert(NODES, fixtures::node("o"));
+    for host in ["n", "o"] {
+        let claim = json!({"name": "b", "bytes": 1, "from": {"node": "m", "host": "m"}, "to": {"node": host, "host": host}});
+        let other = operation("y", json!({"kind": "move", "phase": "copying", "claims": [claim]}));
+        let record = admit(&objects, &json!({"kind": "move"}), &[other]).unwrap();
+        assert_eq!(record.claims[0].to.as_ref().unwrap().host, host);
+    }
+}
+
+#[test]
+fn no_volume_gets_a_name_that_a_tenant_has_chosen() {
+    let spec =
+        json!({"volumeName": "pvc-gone", "dataSource": {"kind": "PersistentVolumeClaim", "name": "a"}});
+    let changes = json!({"persistentvolumeclaims/new": {"spec": spec}});
+    check(&json!({"kind": "clone", "claims": [{"name": "new"}]}), changes.clone(), "Done []");
+    let restore = |source: &str| json!({"kind": "restore", "claims": [{"name": "new", "source": source}]});
+    check(&restore("pvc-a"), changes.clone(), "names the volume pvc-gone, which does not exist");
+    check(&restore("pvc-gone"), changes, "Copying new>");
 }
 
 #[test]
