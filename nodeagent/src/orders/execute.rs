@@ -165,7 +165,20 @@ impl Orders {
         let lock = self.unneeded(subject, &target.place).await?;
         let opened = lock.create(target.bytes, target.file_system.as_deref(), true).await?;
         drop(lock);
-        let outcome = work(link, &job(opened.files.clone()), Holder::Server(None)).await?;
+        let job = job(opened.files.clone());
+        let filled = tokio::select! {
+            outcome = work(link, &job, Holder::Server(None)) => Ok(outcome?),
+            error = copies::overflow(&self.shared, &target.place, target.bytes) => Err(error),
+        };
+        let outcome = match filled {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                drop(opened);
+                // The disk needs the space now. The sweep repeats a removal that fails.
+                let _ = copies::lock(&self.shared, &target.place).await.discard().await;
+                return Err(error.into());
+            }
+        };
         copies::lock(&self.shared, &target.place).await.complete(opened).await?;
         Ok(outcome)
     }

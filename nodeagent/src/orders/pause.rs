@@ -1,7 +1,8 @@
 //! Keeps the files of volumes from changing for a moment: runs the pre hooks of their pods, freezes the pods, and undoes both.
 //!
 //! No failure leaves a pod frozen. The pause is a task of its own, which outlasts its order. A shell thaws the pods when the
-//! agent dies or hangs. The next agent thaws them too, and runs the post hooks that are due.
+//! agent dies or hangs. The next agent thaws them too, and runs the post hooks that are due. After the post hooks, images
+//! are thawed as well: a pod that has ended since its pre hook cannot undo an `fsfreeze`.
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
@@ -26,7 +27,8 @@ use crate::locks::KeyedGuard;
 use crate::model::spec;
 use crate::pod_table::Pods;
 use crate::shared::Shared;
-use crate::volumes::{self, copies};
+use crate::volumes;
+use crate::volumes::copies::{self, Freezable};
 
 /// How long the processes of a pod may take to stop. Each first completes its system call, which may be a sync.
 const FREEZE_MAX: Duration = Duration::from_secs(10);
@@ -153,6 +155,12 @@ pub fn recover(shared: &Shared) -> impl Future<Output = ()> {
         }
     }
     let due = shared.state.all::<Hook>("").unwrap_or_default();
+    let is_affected = |place: &Place| {
+        due.iter().any(|(uid, _)| volumes::pods_with(shared, place).is_ok_and(|uids| uids.contains(uid)))
+    };
+    let places = copies::list().unwrap_or_default().into_iter().map(|copy| copy.place);
+    let images: Vec<Freezable> =
+        places.filter(is_affected).filter_map(|place| Freezable::of(&place)).collect();
     let complete = move |(uid, _): (String, Hook)| async move {
         let _guard = shared.pauses.lock(&uid).await;
         // A new pause may have come first, and has run the hook.
@@ -164,6 +172,7 @@ pub fn recover(shared: &Shared) -> impl Future<Output = ()> {
     };
     async move {
         join_all(due.into_iter().map(complete)).await;
+        join_all(images.into_iter().map(Freezable::thaw)).await;
     }
 }
 
@@ -174,6 +183,8 @@ async fn run(
     released: CancellationToken,
 ) -> Result<Report, OrderError> {
     let (shared, mut members, mut report) = (subject.shared.as_ref(), Vec::new(), Report::default());
+    let images: Vec<Freezable> =
+        subject.places.iter().filter(|_| expects_hook).filter_map(Freezable::of).collect();
     let preparing = async {
         // No further pod gets the volumes while these are held.
         let mut locks = Vec::new();
@@ -197,6 +208,9 @@ async fn run(
         Some(member.report(shared, "post", &error))
     });
     report.warnings.extend(join_all(completions).await.into_iter().flatten());
+    if members.iter().any(|member| member.pod.as_deref().and_then(Hook::pre).is_some()) {
+        join_all(images.into_iter().map(Freezable::thaw)).await;
+    }
     result.map(|()| report)
 }
 

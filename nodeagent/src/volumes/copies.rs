@@ -18,6 +18,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_objects::copies::{self, FILE_SYSTEM, FIRST, Place, Space};
 use api_objects::directories::{ROOT, USED, annotation};
@@ -30,6 +31,7 @@ use values::mountinfo;
 
 pub use self::directory::Opened;
 use self::directory::{Blueprint, CopyDirectory, HOST_SCRATCH, NEW, Stage};
+use self::leases::Lease;
 use self::room::{Gauge, Room};
 use self::root::VolumeRoot;
 use super::error::CopyError;
@@ -39,6 +41,8 @@ use crate::shared::Shared;
 
 /// The name of the lock that is held from a look at the free space to the allocation that follows from it.
 const ALLOCATION: &str = "copies";
+/// Pause between two looks at the disk while a directory is filled. A fast disk takes 100 MB in that time.
+const ROOM_POLL: Duration = Duration::from_millis(50);
 
 /// The lock of a copy, which need not exist.
 pub struct CopyLock<'a> {
@@ -63,6 +67,29 @@ pub struct ListedImage {
     pub size: u64,
     /// The bytes that are not allocated, because it has been deleted before or fstrim has run.
     pub holes: u64,
+}
+
+/// An image whose file system a hook may freeze. While this value lives, it stays mounted, and the sweep leaves it alone.
+pub struct Freezable {
+    path: PathBuf,
+    _lease: Lease,
+}
+
+impl Freezable {
+    /// `None` for a plain directory, whose file system is that of the host.
+    pub fn of(place: &Place) -> Option<Self> {
+        let path = directory(Path::new(""), place.clone()).path();
+        has_image(place).then(|| Self { _lease: Lease::take(&path), path })
+    }
+
+    /// Thaws the file system if it is frozen. Needs no lock of the copy.
+    pub async fn thaw(self) {
+        let thaw = move || {
+            image::thaw(&self.path);
+            drop(self);
+        };
+        let _ = tokio::task::spawn_blocking(thaw).await;
+    }
 }
 
 /// Waits for the lock of a copy. A task must not take it twice.
@@ -190,6 +217,7 @@ impl CopyLock<'_> {
     }
 
     async fn mount(&self) -> Result<(), VolumeError> {
+        self.run(CopyDirectory::unmount_if_broken).await?;
         // A mounted image is usable with the few holes that it may have, also on a full disk.
         if !self.directory.is_mounted() {
             self.allocate(0).await?;
@@ -265,6 +293,26 @@ impl CopyLock<'_> {
             self.guard.run_to_end(async { tokio::task::spawn_blocking(move || work(&directory)).await });
         ended.await.map_err(VolumeError::io("change", &self.directory.path()))?
     }
+}
+
+/// Returns when a copy of `bytes` that is being filled must take no more of the disk. An image already has its space.
+pub async fn overflow(shared: &Shared, place: &Place, bytes: u64) -> VolumeError {
+    if has_image(place) {
+        return std::future::pending().await;
+    }
+    let gauge = Gauge::new(shared).await;
+    exhausted(|| gauge.read(), bytes).await.into()
+}
+
+async fn exhausted(mut read: impl FnMut() -> Room, bytes: u64) -> CopyError {
+    let first = read();
+    let mut room = first;
+    while room.spare() > 0 {
+        tokio::time::sleep(ROOM_POLL).await;
+        room = read();
+    }
+    let needed = bytes.saturating_sub(first.available.saturating_sub(room.available)).max(1);
+    CopyError::NoRoom { needed, available: room.available, kept: room.kept() }
 }
 
 /// Removes what interrupted work has left, unmounts idle images, and fills the holes of the others. Copies that are locked

@@ -207,7 +207,9 @@ pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
 
 /// The uids of the pods below `pods` that have a copy of a built-in volume, whose files are in `files`.
 pub(super) fn pods_with(pods: &Path, place: &Place, files: &Path) -> io::Result<BTreeSet<String>> {
-    let (own, mut found) = (identity(files)?, BTreeSet::new());
+    // An image that has shut down shows no identity. It needs none: each pod with a named copy has a record.
+    let own = identity(files).or_else(|error| if place.copy.is_some() { Ok(None) } else { Err(error) })?;
+    let mut found = BTreeSet::new();
     for pod_dir in entries(pods)? {
         let mut has = Record::Copy.all(&pod_dir)?.contains(&place.directory().into())
             || Record::HostPath.all(&pod_dir)?.iter().any(|path| path.starts_with(files));

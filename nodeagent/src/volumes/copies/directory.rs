@@ -84,8 +84,8 @@ pub struct Opened {
 
 impl Drop for Opened {
     fn drop(&mut self) {
-        // Those with files are left to the next sweep, which may block.
-        self.scratch.iter().chain([&self.host_scratch]).for_each(|empty| drop(fs::remove_dir(empty)));
+        // The sweep removes what could block: a directory with files, and the one in the image, which a hook may have frozen.
+        let _ = fs::remove_dir(&self.host_scratch);
     }
 }
 
@@ -194,6 +194,18 @@ impl CopyDirectory {
         self.files().metadata().map(drop).map_err(VolumeError::io("open", &self.files()))
     }
 
+    /// Unmounts an image whose file system has failed, unless it is in use. The next mount checks it, or replays its log.
+    pub(super) fn unmount_if_broken(&self) -> Result<(), VolumeError> {
+        let path = self.path();
+        if self.is_mounted()
+            && image::is_broken(&path).map_err(VolumeError::io("read the mounts of", &path))?
+            && !self.is_in_use()?
+        {
+            self.image()?.map(|image| image.unmount()).transpose()?;
+        }
+        Ok(())
+    }
+
     /// Enlarges the file system to the length of the image, which is enough for `bytes`.
     pub(super) fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
         let Some(image) = self.image()? else { return Ok(()) };
@@ -293,19 +305,20 @@ impl CopyDirectory {
         &self,
         is_used_by_pods: impl FnOnce() -> Result<bool, VolumeError>,
     ) -> Result<(), VolumeError> {
-        let is_leased = leases::cover(&self.path());
-        if self.stage()? == Stage::Incomplete && !is_leased {
+        // The hook of a running backup may have frozen the file system, and a removal would wait for its end.
+        if leases::cover(&self.path()) {
+            return Ok(());
+        }
+        if self.stage()? == Stage::Incomplete {
             return self.discard();
         }
         if !self.is_mounted() {
             return Ok(());
         }
         for left in fs::read_dir(self.path().join(SCRATCH)).into_iter().flatten().flatten() {
-            if !leases::exists(&left.file_name().to_string_lossy()) {
-                crate::tree::remove(&left.path()).map_err(VolumeError::io("remove", &left.path()))?;
-            }
+            crate::tree::remove(&left.path()).map_err(VolumeError::io("remove", &left.path()))?;
         }
-        if !is_leased && !is_used_by_pods()? {
+        if !is_used_by_pods()? {
             self.image()?.map(|image| image.unmount()).transpose()?;
         }
         Ok(())
@@ -326,9 +339,11 @@ impl CopyDirectory {
 
     /// Whether one of the mounts of pods shows the files.
     pub(super) fn is_bound_in(&self, mounts: &[mountinfo::Mount]) -> bool {
-        let (Ok(files), Ok(pods_dir)) = (self.files().canonicalize(), self.pods_dir.canonicalize()) else {
-            return false;
-        };
+        // A file system that has shut down resolves no path and shows no identity, so each mount of its device counts.
+        let files = self.files().canonicalize().or_else(|error| {
+            if self.is_mounted() { Ok(self.path().canonicalize()?.join(MOUNT)) } else { Err(error) }
+        });
+        let (Ok(files), Ok(pods_dir)) = (files, self.pods_dir.canonicalize()) else { return false };
         let own = mounts.iter().filter(|mount| files.starts_with(&mount.point));
         let source = own.max_by_key(|mount| mount.point.as_os_str().len()).map(|mount| &mount.source);
         let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
@@ -336,7 +351,7 @@ impl CopyDirectory {
         let mut of_pods =
             mounts.iter().filter(|mount| Some(&mount.source) == source && mount.point.starts_with(&pods_dir));
         let wanted = identity(&files);
-        of_pods.any(|mount| identity(&mount.point) == wanted)
+        of_pods.any(|mount| identity(&mount.point).is_none_or(|found| Some(found) == wanted))
     }
 
     /// Unmounts the image in any case.

@@ -13,6 +13,7 @@ use std::process::{Command, Output};
 use rustix::fs::{FallocateFlags, FlockOperation, IFlags};
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
+use values::mountinfo;
 
 use super::geometry::{Format, Support};
 use crate::volumes::error::CopyError;
@@ -60,9 +61,36 @@ pub(super) fn extent(directory: &Path) -> Option<(u64, u64)> {
     Some((file.len(), (file.blocks() * 512).min(file.len())))
 }
 
-/// Whether an image is mounted in a directory.
+/// Whether an image is mounted in a directory, also if its file system has shut down.
 pub(super) fn is_mounted(directory: &Path) -> bool {
-    mounts::is_mount_point(&directory.join(MOUNT)).unwrap_or(false)
+    mounts::is_mount_point(&directory.join(MOUNT)).unwrap_or_else(|error| is_shutdown(&error))
+}
+
+/// Whether the mounted image in a directory has shut down or become read-only. Only a new mount ends that.
+pub(super) fn is_broken(directory: &Path) -> io::Result<bool> {
+    let point = directory.canonicalize()?.join(MOUNT);
+    if point.metadata().is_err_and(|error| is_shutdown(&error)) {
+        return Ok(true);
+    }
+    // Newer kernels show a failed ext4 as `rw`, with an option of its own.
+    let has_failed = |mount: mountinfo::Mount| {
+        mount.point == point && ["ro", "emergency_ro", "shutdown"].iter().any(|name| mount.has_option(name))
+    };
+    Ok(mountinfo::containing(&fs::read(mountinfo::PATH)?, &point).is_some_and(has_failed))
+}
+
+/// After a shutdown, xfs answers even `stat` with this error.
+fn is_shutdown(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::IO)
+}
+
+/// Undoes `fsfreeze -f` on the image in a directory. It takes no lock, because the holder may be waiting for this.
+pub(super) fn thaw(directory: &Path) {
+    // Without a mounted image, the file system would be that of the host.
+    if extent(directory).is_some() && is_mounted(directory) {
+        // It fails in the usual case, in which the file system is not frozen.
+        let _ = Command::new("fsfreeze").arg("-u").arg(directory.join(MOUNT)).output();
+    }
 }
 
 /// The file system of the image in a directory.

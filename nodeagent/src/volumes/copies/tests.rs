@@ -11,7 +11,8 @@ use json_tree::json;
 use super::directory::{Blueprint, CopyDirectory, Stage};
 use super::geometry::{Format, MIB};
 use super::image;
-use crate::volumes::mounts;
+use super::room::{Room, STORE_BYTES};
+use crate::volumes::{layout, mounts};
 
 /// A copy whose mounts end with the test.
 struct Fixture {
@@ -53,6 +54,13 @@ impl Fixture {
         String::from_utf8_lossy(&listed.stdout).lines().count()
     }
 
+    /// Runs a program on the mounted image, and returns whether it has succeeded.
+    fn run(&self, program: &str, arguments: &[&str]) -> bool {
+        assert!(self.copy.is_mounted());
+        let point = self.copy.path().join("mount");
+        Command::new(program).args(arguments).arg(point).output().unwrap().status.success()
+    }
+
     fn write(&self) {
         fs::write(self.copy.files().join("file"), "precious").unwrap();
     }
@@ -64,6 +72,7 @@ impl Fixture {
 
 impl Drop for Fixture {
     fn drop(&mut self) {
+        image::thaw(&self.copy.path());
         let _ = self.copy.detach();
         let _ = mounts::unmount_below(self.folder.path());
     }
@@ -187,4 +196,71 @@ fn the_files_of_a_pod_in_an_old_directory_are_never_taken_for_markers() {
     one.sweep();
     assert_eq!((one.copy.stage().unwrap(), one.copy.extent()), (Stage::Served, None));
     assert!(one.copy.mount().is_ok() && one.copy.discard().is_err());
+}
+
+#[test]
+fn a_failed_file_system_is_mounted_anew_when_its_last_pod_has_gone() {
+    let shutdown = ("xfs_io", ["-x", "-c", "shutdown -f"]);
+    for (format, (program, arguments), by_sweep) in [
+        (Format::Xfs, shutdown, true),
+        (Format::Xfs, shutdown, false),
+        (Format::Ext4, ("mount", ["-n", "-o", "remount,ro"]), false),
+    ] {
+        let Some(one) = Fixture::new(Some(format), 200, Stage::Served) else { continue };
+        let (point, is_broken) =
+            (one.copy.pods_dir.join("v"), || image::is_broken(&one.copy.path()).unwrap());
+        one.write();
+        File::open(one.copy.files().join("file")).unwrap().sync_all().unwrap();
+        one.copy.unmount_if_broken().unwrap();
+        rustix::mount::mount_bind(one.copy.files(), &point).unwrap();
+        assert!(!is_broken() && one.run(program, &arguments));
+        one.sweep();
+        one.copy.unmount_if_broken().unwrap();
+        assert!(is_broken() && one.copy.is_mounted() && one.copy.is_used_by_pods().unwrap(), "{format:?}");
+        layout::pods_with(&one.copy.pods_dir.join("pods"), &one.copy.place, &one.copy.files()).unwrap();
+
+        mounts::detach(&point).unwrap();
+        if by_sweep {
+            one.sweep()
+        } else {
+            one.copy.unmount_if_broken().unwrap()
+        }
+        assert!(!one.copy.path().join("mount").try_exists().unwrap());
+        one.copy.mount().unwrap();
+        assert_eq!((one.read(), is_broken()), ("precious".into(), false));
+        one.write();
+    }
+}
+
+#[test]
+fn nothing_waits_for_an_image_that_the_hook_of_a_backup_has_frozen() {
+    let Some(one) = Fixture::new(Some(Format::Xfs), 200, Stage::Served) else { return };
+    let (ended, running) = (one.copy.lease(0).unwrap(), one.copy.lease(0).unwrap());
+    let scratch = ended.scratch.clone().unwrap();
+    assert!(one.run("fsfreeze", &["-f"]));
+    std::thread::scope(|scope| {
+        let (done, is_done) = std::sync::mpsc::channel();
+        let one = &one;
+        scope.spawn(move || {
+            drop(ended);
+            one.sweep();
+            done.send(())
+        });
+        let waited = is_done.recv_timeout(std::time::Duration::from_mins(1));
+        image::thaw(&one.copy.path());
+        assert!(!one.run("fsfreeze", &["-u"]), "it was still frozen");
+        waited.unwrap();
+    });
+    assert!(scratch.exists());
+    drop(running);
+    one.copy.sweep(|| Ok(true)).unwrap();
+    assert!(!scratch.exists() && one.copy.is_mounted());
+}
+
+#[tokio::test(start_paused = true)]
+async fn filling_a_directory_ends_at_the_space_of_the_store_also_without_a_threshold() {
+    let mut free = (0..=30).rev().map(|mib| STORE_BYTES - 10 * MIB + mib * MIB);
+    let read = || Room { available: free.next().unwrap(), threshold: 0, capacity: 400 * MIB };
+    let error = super::exhausted(read, 50 * MIB).await.to_string();
+    assert!(error.contains("needs 30 MiB more, 128 MiB are free, and 128 MiB must stay free"), "{error}");
 }
