@@ -85,17 +85,17 @@ fn a_volume_has_its_size_and_survives_a_full_disk() -> Result<()> {
 
 #[test]
 fn a_deleted_volume_frees_a_full_disk() -> Result<()> {
-    play("full_disk", 0)
+    play("full-disk", 0)
 }
 
 #[test]
 fn volumes_are_backed_up_at_one_instant() -> Result<()> {
-    play("volume_backups", 1)
+    play("volume-backups", 1)
 }
 
 #[test]
 fn volumes_are_moved_cloned_restored_and_recovered() -> Result<()> {
-    play("volume_moves", 1)
+    play("volume-moves", 1)
 }
 
 #[test]
