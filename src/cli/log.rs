@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// The crates of this project, as targets of log messages. A filter matches the beginning of a target, so `kontiki` also selects
 /// the crates in `ops/`, whose names begin with it.
-const OWN: [&str; 24] = [
+const OWN: [&str; 25] = [
     "kontiki",
     "access",
     "acme",
@@ -36,6 +36,7 @@ const OWN: [&str; 24] = [
     "runtime",
     "schema",
     "values",
+    "volume_data",
 ];
 
 #[derive(Debug, Args)]
