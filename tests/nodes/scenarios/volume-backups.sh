@@ -99,6 +99,17 @@ for flags in '--keys keys --data-dir none' '--keys old-keys --data-dir none' '';
     shows '*the data is whole in 3 backups of 3 volumes' ends 0 "$KONTIKI" backup verify backups $flags
 done
 
+# A command that runs while the pod is being replaced asks for each volume alone. The server adds the others of the pod.
+kubectl -n kube-system apply -f - >/dev/null <<END
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: kontiki-volume-operation-alone, labels: {kontiki.local/volume-operation: backup}}
+data:
+  record: '{"kind": "backup", "namespace": "default", "claims": [{"name": "first"}], "destination": "$FOLDER/alone", "server": "1"}'
+END
+admin volume wait alone >/dev/null
+PATIENCE=0 shows "$(printf '%s\n' "$first" "$second" "$third" | sort)" ls alone/volumes
+
 # A full destination fails the command, and damages nothing.
 mkdir small
 mount -t tmpfs -o size=12m small small

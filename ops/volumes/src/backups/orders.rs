@@ -14,7 +14,7 @@ use super::repository::{self, Destination, Repository};
 use super::tags::{Kind, tags};
 use super::{coverage, plan, status};
 use crate::context::Context;
-use crate::inventory::{Node, State, Volume};
+use crate::inventory::{self, Node, State, Volume};
 use crate::nodes;
 
 /// Receives the progress of a backup or a restore.
@@ -31,9 +31,52 @@ pub struct Source {
     pub snapshot: String,
 }
 
-/// Backs up volumes of one node at one instant, and records a success in them. A manual backup is recorded only if it does not
-/// hide those of the schedule.
+/// Backs up volumes of one node at one instant, together with those that share pods with them. The snapshots of the result are
+/// those of `group`.
+///
+/// The caller may have formed the group while a pod was being replaced. If a pod joins further volumes to it during the backup,
+/// the backup is repeated with them.
 pub fn back_up<'a>(
+    context: &'a Context,
+    group: &'a [Volume],
+    destination: &'a Path,
+    kind: Kind,
+    progress: OnProgress<'a>,
+) -> BoxFuture<'a, Result<Outcome, Failure>> {
+    Box::pin(async move {
+        let mut whole = with_partners(&context.current().await?, group);
+        // The group grows in each round, and a node has a limited number of volumes.
+        loop {
+            let mut outcome = back_up_exactly(context, &whole, destination, kind, progress).await?;
+            let grown = with_partners(&context.current().await?, &whole);
+            if grown.len() == whole.len() {
+                outcome.snapshots.truncate(group.len());
+                return Ok(outcome);
+            }
+            whole = grown;
+        }
+    })
+}
+
+/// The group, followed by the other included volumes of its pods.
+fn with_partners(state: &State, group: &[Volume]) -> Vec<Volume> {
+    let (mut whole, mut setting) = (group.to_vec(), coverage::setting(state));
+    let Some(first) = group.first() else { return whole };
+    // `backup create --volumes` includes the volumes that the setting leaves out.
+    if coverage::interval_for(state, first, &setting).is_none() {
+        "1h".clone_into(&mut setting);
+    }
+    let includes = |other: &Volume| coverage::interval_for(state, other, &setting).is_some();
+    for partner in group.iter().flat_map(|volume| inventory::group(state, volume, &includes)) {
+        if whole.iter().all(|known| known.name != partner.name) {
+            whole.push(partner);
+        }
+    }
+    whole
+}
+
+/// Records a success in the volumes. A manual backup is recorded only if it does not hide those of the schedule.
+fn back_up_exactly<'a>(
     context: &'a Context,
     group: &'a [Volume],
     destination: &'a Path,
