@@ -1,5 +1,7 @@
 //! `kontiki restore`: an object or a namespace in a running cluster, or a lost cluster into a new data directory.
 
+mod report;
+
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +15,7 @@ use kontiki_backup::folder::LoadedState;
 use kontiki_backup::history;
 use kontiki_backup::moment::Moment;
 use kontiki_backup::request::{Report, Request, RestoreReport};
-use kontiki_backup::selection::{Effect, Selection};
+use kontiki_backup::selection::Selection;
 use kontiki_cluster::data_dir;
 use kontiki_cluster::peers::FOUNDER;
 use kontiki_volumes::inventory::{State, Volume};
@@ -24,8 +26,8 @@ use kontiki_volumes::operations::restored::{Restored, VolumeRestore};
 use super::backup::{CommandOutput, directory};
 use super::keys::Keys;
 use super::member::{Connection, Output};
-use super::table::safe;
 use super::volume;
+use report::report;
 
 /// The default of `--wait-for-nodes`.
 const NODE_WAIT: SignedDuration = SignedDuration::from_mins(2);
@@ -227,48 +229,4 @@ impl Restore {
 fn destination(from: &Path) -> PathBuf {
     let is_one = from.extension().is_some_and(|end| end == "json") && !from.is_dir();
     from.parent().filter(|_| is_one).unwrap_or(from).to_owned()
-}
-
-/// Names and warnings contain what users wrote.
-fn report(restored: &RestoreReport) -> String {
-    let RestoreReport { revision, time, previous_revision, objects, warnings, .. } = restored;
-    let mut lines =
-        vec![format!("revision {revision} of {time:.0}, compared with revision {previous_revision}:")];
-    let mut counts = Vec::new();
-    for (effect, sign, words) in [
-        (Effect::Returns, '+', "come back"),
-        (Effect::Changes, '~', "change"),
-        (Effect::Goes, '-', "go"),
-        (Effect::Stays, '=', "stay as they are"),
-    ] {
-        let before = lines.len();
-        lines.extend(
-            objects.iter().filter(|(_, own)| **own == effect).map(|(name, _)| format!("  {sign} {name}")),
-        );
-        counts.push(format!("{} {words}", lines.len() - before));
-    }
-    lines.extend(warnings.iter().map(|warning| format!("  ! {warning}")).chain([counts.join(", ")]));
-    lines.iter().map(|line| safe(line)).collect::<Vec<_>>().join("\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_and_warnings_are_shown_as_text() {
-        let restored = RestoreReport {
-            revision: 1,
-            time: jiff::Timestamp::UNIX_EPOCH,
-            previous_revision: 2,
-            objects: [("roles/r\x1b[2J\n  - pods/p".to_owned(), Effect::Returns)].into(),
-            warnings: vec!["a\rb".to_owned()],
-            claims: Vec::new(),
-        };
-        let text = report(&restored);
-        assert_eq!(
-            text.lines().skip(1).take(2).collect::<Vec<_>>(),
-            ["  + roles/r [2J   - pods/p", "  ! a b"]
-        );
-    }
 }
