@@ -1,6 +1,7 @@
 // The session and the requests. The token is in the storage of this tab and not in a cookie, so no other site can send it.
 
 import { query } from "./dom.js";
+import { parseExact } from "./yaml.js";
 
 const DISCOVERY = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
@@ -46,12 +47,13 @@ async function checked(url, options) {
   throw Object.assign(new Error(status.message ?? `The server answers ${response.status}.`), { code: response.status });
 }
 
-/** @type {(method: string, path: string, parameters?: Json, options?: {signal?: AbortSignal, accept?: string}) => Promise<Response>} */
-function request(method, path, parameters, { signal, accept = "*/*" } = {}) {
+/** @type {(method: string, path: string, parameters?: Json, options?: {signal?: AbortSignal, accept?: string, yaml?: string}) => Promise<Response>} */
+function request(method, path, parameters, { signal, accept = "*/*", yaml } = {}) {
   const token = session?.token;
   // The server would indent its answers for a browser.
   const url = `${path}?${query({ pretty: false, ...parameters })}`;
-  return checked(url, { method, headers: { authorization: `Bearer ${token}`, accept }, signal }).catch((error) => {
+  const headers = { authorization: `Bearer ${token}`, accept, ...(yaml && { "content-type": "application/yaml" }) };
+  return checked(url, { method, headers, body: yaml, signal }).catch((error) => {
     if (error.code === 401 && session && session.token === token) {
       keep(null);
       events.dispatchEvent(new Event("ended"));
@@ -64,10 +66,54 @@ function request(method, path, parameters, { signal, accept = "*/*" } = {}) {
 export const anonymous = async (method, path, headers) => (await checked(path, { method, headers })).json();
 /** @type {(method: string, path: string, parameters?: Json, accept?: string) => Promise<Json>} */
 export const send = async (method, path, parameters, accept) => (await request(method, path, parameters, { accept })).json();
+/** @type {(path: string, parameters?: Json) => Promise<string>} */
 export const text = async (path, parameters) => (await request("GET", path, parameters)).text();
 
 /** Reads what this server has, which also works without a quorum. */
 export const get = (path, parameters) => send("GET", path, { resourceVersion: "0", ...parameters });
+
+/**
+ * As `get`, but fails if the answer takes longer.
+ * @type {(seconds: number, path: string) => Promise<Json>}
+ */
+export async function getWithin(seconds, path) {
+  const signal = AbortSignal.timeout(seconds * 1000);
+  return request("GET", path, { resourceVersion: "0" }, { signal }).then((response) => response.json()).catch((error) => {
+    throw signal.aborted ? new Error(`The server has not answered within ${seconds} seconds.`) : error;
+  });
+}
+
+/**
+ * An object with all digits of its numbers. Unlike `get`, it reads the newest version unless the parameters say otherwise.
+ * @type {(path: string, parameters?: Json) => Promise<Json>}
+ */
+export const exact = async (path, parameters) => parseExact(await text(path, parameters));
+
+/**
+ * Replaces an object by a text in YAML.
+ * @type {(path: string, yaml: string, parameters: Json) => Promise<{object: Json, warnings: string[]}>}
+ */
+export async function replace(path, yaml, parameters) {
+  const response = await request("PUT", path, parameters, { yaml, accept: "application/json" });
+  return { object: parseExact(await response.text()), warnings: warningsOf(response) };
+}
+
+/**
+ * Returns the report of a revert or an undelete. Its warnings include those of admission, which come as headers.
+ * @type {(path: string, parameters: Json) => Promise<Json>}
+ */
+export async function bringBack(path, parameters) {
+  const response = await request("POST", path, { fieldManager: "kontiki-ui", ...parameters });
+  const report = await response.json();
+  return { ...report, warnings: [...new Set([...(report.warnings ?? []), ...warningsOf(response)])] };
+}
+
+/** @param {Response} response */
+function warningsOf({ headers }) {
+  // A browser reads a header as Latin-1.
+  const header = new TextDecoder().decode(Uint8Array.from(headers.get("warning") ?? "", (character) => character.charCodeAt(0)));
+  return [...header.matchAll(/299 \S+ "((?:[^"\\]|\\.)*)"/g)].map(([, quoted]) => quoted.replace(/\\(.)/g, "$1"));
+}
 
 /** An object, or null if it does not exist. */
 export const optional = (path) => get(path).catch((error) => (error.code === 404 ? null : Promise.reject(error)));
@@ -140,7 +186,9 @@ export async function resources(secondsMax = 30) {
     for (const { version, resources } of versions.toReversed()) {
       for (const { resource: plural, responseKind, scope, verbs } of resources ?? []) {
         const [resource, groupVersion] = group ? [`${plural}.${group}`, `${group}/${version}`] : [plural, version];
-        if (verbs?.includes("list")) all.set(resource, { resource, plural, groupVersion, kind: responseKind.kind, namespaced: scope === "Namespaced" });
+        if (!verbs?.includes("list")) continue;
+        const [namespaced, isEditable] = [scope === "Namespaced", verbs.includes("update")];
+        all.set(resource, { resource, plural, groupVersion, kind: responseKind.kind, namespaced, isEditable });
       }
     }
   }

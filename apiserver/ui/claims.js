@@ -24,10 +24,10 @@ export async function claims(body, parameters, signal) {
     return h("section", {}, table([
       ["Claim", ({ claim }) => objectLink("persistentvolumeclaims", claim.metadata), "long"],
       ["State", ({ claim: { metadata, status } }) => (metadata.deletionTimestamp ? mark("warn", "Terminating") : mark(TONES[status.phase], status.phase))],
-      ["Class", ({ claim }) => claim.spec.storageClassName],
+      ["Class", ({ claim }) => claim.spec.storageClassName, "titled"],
       ["Used", space, "long"],
-      ["Node", node],
-      ["Last backup", backup, "long"],
+      ["Node", node, "titled"],
+      ["Last backup", backup, "long titled"],
       ["Pods", users, "long"],
     ], rows.flat(), "There are no claims."), serverPager("claims", parameters, list));
   }));

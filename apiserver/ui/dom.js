@@ -47,6 +47,9 @@ export const quiet = (text) => h("span", { class: "quiet" }, text);
 export const code = (text) => h("code", {}, text);
 export const problem = (error) => h("p", { class: "bad", role: "alert" }, error.message);
 
+/** @param {string[]} [texts] */
+export const warningList = (texts) => !!texts?.length && h("ul", { class: "warnings" }, texts.map((text) => h("li", {}, mark("warn", ""), text)));
+
 /**
  * A state. Each tone has its own shape.
  * @type {(tone: Tone, text: Child) => HTMLElement}
@@ -87,7 +90,7 @@ export function table(columns, rows, empty) {
 export const number = (value) => Math.round(value).toLocaleString("en-US");
 export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 
-export const cores = (count) => `${+count.toFixed(count < 0.1 ? 3 : 2)} ${count === 1 ? "core" : "cores"}`;
+export const cores = (count) => `${+count.toFixed(count < 1 ? 3 : 2)} ${count === 1 ? "core" : "cores"}`;
 
 /** The value of a quantity of the API, such as "250m" or "2Gi". */
 export function quantity(text = "0") {

@@ -4,6 +4,8 @@ import * as api from "./api.js";
 import { ago, h, link, mark, number, problem, query, quiet, show, table } from "./dom.js";
 
 export const ROWS_MAX = 25;
+/** Number of namespaces that a view reads one by one for a user who may not list a resource in all. */
+const NAMESPACES_MAX = 10;
 
 /** @param {{namespace?: string, name: string}} object */
 export const qualified = ({ namespace, name }) => (namespace ? `${namespace}/${name}` : name);
@@ -39,8 +41,33 @@ export function field(view, kept, label, attributes) {
 export function namespacePicker(view, kept, placeholder = "all") {
   const options = h("datalist", { id: "namespaces" });
   api.page("/api/v1/namespaces", { limit: 500 })
-    .then(({ items }) => show(options, items.map(({ metadata }) => h("option", { value: metadata.name }))), () => {});
+    .then(({ items }) => items.map(({ metadata }) => metadata.name), async () => (await permitted("pods")).names)
+    .then((names) => show(options, names.map((value) => h("option", { value }))), () => {});
   return [field(view, kept, "Namespace", { id: "namespace", list: "namespaces", placeholder }), options];
+}
+
+/** @param {string} resource */
+const permitted = (resource) => api.get("/kontiki/v1/namespaces", { resource });
+
+/**
+ * Where a view lists a resource of the core group: in the chosen namespace, in all, or in those that the user may list.
+ * @param {string} resource
+ * @param {string} [namespace]
+ * @returns {Promise<Scope>}
+ */
+export async function scope(resource, namespace) {
+  const isRefused = !namespace && await api.page(api.pathOf("v1", resource), { limit: 1, fieldSelector: "metadata.name=-" })
+    .then(() => false, (error) => error.code === 403);
+  if (!isRefused) return { namespaces: [namespace ?? ""], isRestricted: false, others: [] };
+  const { names } = await permitted(resource);
+  return { namespaces: names.slice(0, NAMESPACES_MAX), isRestricted: true, others: names.slice(NAMESPACES_MAX) };
+}
+
+/** @type {(view: string, noun: string, visible: Scope) => Child} */
+export function scopeNote(view, noun, { namespaces, isRestricted, others }) {
+  return isRestricted && h("p", { class: "quiet" }, `You may not list ${noun} in all namespaces. This view shows ${namespaces.join(", ")}.`,
+    others.length > 0 && [" You can also open", others.slice(0, ROWS_MAX).map((namespace) => [" ", link(view, { namespace }, namespace)]),
+      others.length > ROWS_MAX && " and others", "."]);
 }
 
 /**

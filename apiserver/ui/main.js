@@ -4,6 +4,7 @@ import * as api from "./api.js";
 import { claims } from "./claims.js";
 import { clients } from "./clients.js";
 import { card, code, h, problem, query } from "./dom.js";
+import { helm } from "./helm.js";
 import { network } from "./network.js";
 import { nodes } from "./nodes.js";
 import { objects } from "./objects.js";
@@ -16,9 +17,9 @@ import { timeline } from "./timeline.js";
 import { workloads } from "./workloads.js";
 
 /** @type {Record<string, View>} */
-const VIEWS = { overview, workloads, nodes, network, claims, objects, timeline, store, clients, search, terminal };
+const VIEWS = { overview, workloads, helm, nodes, network, claims, objects, timeline, store, clients, search, terminal };
 /** The tabs that keep the namespace of the current view. */
-const NAMESPACED = ["workloads", "network", "claims", "objects", "timeline"];
+const NAMESPACED = ["workloads", "helm", "network", "claims", "objects", "timeline"];
 const find = (selector) => document.querySelector(selector);
 let shown = new AbortController();
 

@@ -1,15 +1,33 @@
 // The history of one object: its versions, a difference, the last writer of each field, revert and undelete.
 
 import * as api from "./api.js";
-import { card, clock, counted, h, link, mark, problem, query, quiet, table } from "./dom.js";
+import { card, clock, counted, h, link, mark, problem, query, quiet, table, warningList } from "./dom.js";
 import { paged, qualified } from "./lists.js";
 import { differences, revertCard, value } from "./revert.js";
 
 const VERSIONS_MAX = 100;
-const TONES = { created: "good", updated: "quiet", deleted: "bad" };
+const TONES = { created: "good", updated: "quiet", deleting: "warn", deleted: "bad" };
 
-export const change = (row) => mark(TONES[row.change], row.change);
-export const writer = ({ user, client }) => (user && client ? `${client} (${user})` : user || client || "the server");
+export const change = (row) => mark(TONES[row.change], row.change === "deleting" ? "deletion requested" : row.change);
+
+/**
+ * The writer of a deletion is the user who asked for it, which the history may no longer have.
+ * @param {Json} row
+ */
+export function writer({ user, client, change, writtenBy }) {
+  if (!user && (writtenBy || (!client && change?.startsWith("delet")))) return "unknown";
+  return user && client ? `${client} (${user})` : user || client || "the server";
+}
+
+/**
+ * The writer, with the object whose deletion has caused this one and the component that has completed it.
+ * @param {Json} row
+ */
+export function cause(row) {
+  return [writer(row),
+    row.with && h("div", { class: "quiet" }, "deleted with ", link("timeline", row.with, `${row.with.resource} ${qualified(row.with)}`)),
+    row.writtenBy && h("div", { class: "quiet" }, `written by ${writer(row.writtenBy)}`)];
+}
 
 /** Adds the writes of controllers and node agents to the timeline, or to the versions of an object. */
 export function automaticSwitch(parameters) {
@@ -38,7 +56,7 @@ export async function object(body, target, parameters) {
     ["Time", (row) => clock(row.time)],
     ["Revision", ({ revision }) => link("timeline", { ...target, all, from: `rev:${revision - 1}`, to: `rev:${revision}` }, revision), "number"],
     ["Change", change],
-    ["Writer", writer, "long"],
+    ["Writer", cause, "long"],
     ["Fields", (row) => row.fields.slice(0, 5).map((field) => h("div", {}, field.path)).concat(more(row)), "long"],
     ["Revert", (row) => !isDeleted && row.change === "updated" && link("timeline", { ...target, all, revert: before(row) }, "Revert to before")],
   ], rows, `No change was found. The history reaches back to ${clock(since.time)}.`), pager,
@@ -74,11 +92,11 @@ function undelete(target, deletion) {
   const run = (dryRun, after) => async ({ target: button }) => {
     button.disabled = true;
     try {
-      const { items, warnings } = await api.send("POST", "/kontiki/v1/undelete", { ...target, dryRun, fieldManager: "kontiki-ui" });
-      outcome.replaceChildren(
+      const { items, warnings } = await api.bringBack("/kontiki/v1/undelete", { ...target, dryRun });
+      outcome.replaceChildren(h("div", {},
         h("h3", {}, `${counted(items.length, "object")} ${dryRun ? "would come" : "came"} back`),
         table([["Kind", (item) => item.kind], ["Name", (item) => item.name, "long wide"]], items, ""),
-        ...(warnings ?? []).map((warning) => h("p", { class: "warn" }, warning)), after());
+        warningList(warnings), after()));
     } catch (error) {
       outcome.replaceChildren(problem(error));
     }
@@ -89,6 +107,6 @@ function undelete(target, deletion) {
   const confirm = () => h("p", {}, h("button", { id: "undelete", disabled: !edit, onclick: run("", done) }, "Undelete"),
     !edit && quiet(" Switch on Edit first."));
   return card("This object is deleted",
-    h("p", {}, `${writer(deletion)} deleted it at ${clock(deletion.time)}.`),
+    h("div", {}, `It was deleted at ${clock(deletion.time)} by `, cause(deletion)),
     h("p", {}, h("button", { id: "preview", onclick: run("All", confirm) }, "Preview undelete")), outcome);
 }

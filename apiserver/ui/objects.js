@@ -2,7 +2,9 @@
 
 import * as api from "./api.js";
 import { card, h, link, query, table } from "./dom.js";
+import { editor } from "./editor.js";
 import { eventsOf, eventTable, field, live, namespacePicker, objectLink, qualified, ROWS_MAX, serverPager } from "./lists.js";
+import { manifestLines } from "./manifest.js";
 
 const TABLE = "application/json;as=Table;g=meta.k8s.io;v=v1,application/json";
 
@@ -10,6 +12,7 @@ const TABLE = "application/json;as=Table;g=meta.k8s.io;v=v1,application/json";
 export async function objects(body, parameters, signal) {
   const { resource = "pods", namespace, name, labels } = parameters;
   const chosen = await api.find(resource);
+  if (name && parameters.edit) return editor(body, chosen, { resource, namespace, name });
   if (name) return body.append(live(signal, 10, () => manifest(chosen, { resource, namespace, name })));
   const kept = { resource, namespace, labels };
   const all = (await api.resources()).toSorted((one, other) => one.resource.localeCompare(other.resource));
@@ -46,37 +49,14 @@ export async function objectTable(view, parameters, { resource, groupVersion, pl
  * @param {Resource} resource
  * @param {ObjectName} target
  */
-async function manifest({ groupVersion, plural, kind }, target) {
+async function manifest({ groupVersion, plural, kind, isEditable }, target) {
   const { resource, namespace, name } = target;
   const head = h("div", { class: "controls" }, h("h1", {}, `${kind} ${qualified(target)}`),
     link("objects", { resource, namespace }, `All ${plural}`), link("timeline", target, "History"));
-  const object = await api.optional(api.pathOf(groupVersion, plural, namespace, name));
+  const object = await api.exact(api.pathOf(groupVersion, plural, namespace, name), { resourceVersion: "0" })
+    .catch((error) => (error.code === 404 ? null : Promise.reject(error)));
   if (!object) return [head, h("p", {}, "This object does not exist. If it was deleted, its history can bring it back.")];
-  delete object.metadata.managedFields;
-  // kubectl repeats the data of a Secret in an annotation.
-  for (const values of resource === "secrets" ? [object.data, object.metadata.annotations] : []) {
-    for (const key of Object.keys(values ?? {})) values[key] = "(hidden)";
-  }
-  return [head, card("Manifest", h("pre", { class: "tall", tabindex: 0 }, yaml(object).join("\n"))), card("Events", eventTable(await eventsOf(object)))];
-}
-
-/**
- * The lines of a value as YAML. Text that could be read as anything else has quotes.
- * @param {any} value
- * @returns {string[]}
- */
-function yaml(value) {
-  const isNested = (one) => one && typeof one === "object" && Object.keys(one).length > 0;
-  const indented = (line) => `  ${line}`;
-  if (typeof value === "string") {
-    if (/^[a-z/][\w./-]*$/i.test(value) && !/^(y|n|yes|no|on|off|true|false|null)$/i.test(value)) return [value];
-    if (/^\S[^\r]*[^\r\n]\n$/.test(value)) return ["|", ...value.slice(0, -1).split("\n")];
-  }
-  if (!isNested(value)) return [JSON.stringify(value)];
-  return Object.entries(value).flatMap(([key, item]) => {
-    const [first, ...rest] = yaml(item);
-    if (Array.isArray(value)) return [`- ${first}`, ...rest.map(indented)];
-    const name = key.includes("\n") ? JSON.stringify(key) : yaml(key)[0];
-    return isNested(item) ? [`${name}:`, ...[first, ...rest].map(indented)] : [`${name}: ${first}`, ...rest.map(indented)];
-  });
+  if (isEditable) head.append(link("objects", { ...target, edit: true }, "Edit manifest"));
+  const text = h("pre", { class: "wrap tall", tabindex: 0 }, manifestLines(object).join("\n"));
+  return [head, card("Manifest", text), card("Events", eventTable(await eventsOf(object)))];
 }

@@ -2,47 +2,75 @@
 
 import * as api from "./api.js";
 import { charts } from "./charts.js";
-import { ago, card, clock, code, counted, duration, h, link, mark, number, quiet, secondsSince, table, tile } from "./dom.js";
-import { live, paged, qualified } from "./lists.js";
+import { ago, bytes, card, clock, code, counted, duration, h, mark, number, problem, quiet, secondsSince, show, table, tile } from "./dom.js";
+import { objectLink, paged } from "./lists.js";
 
-const TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
-const PODS_MAX = 10;
+/** @type {Record<string, Tone>} */
+const TONES = { healthy: "good", degraded: "warn", unavailable: "bad", critical: "bad", warning: "warn", info: "quiet" };
+/** The subjects of findings that are no objects, whatever custom kinds the cluster has. */
+const NO_OBJECTS = ["server", "check", "user", "webhook", "manifest", "rotation"];
+const FINDINGS_MAX = 15;
+/** The server gives up its own checks earlier. */
+const STATUS_SECONDS_MAX = 25;
 
 /** @type {View} */
 export async function overview(body, parameters, signal) {
-  body.append(live(signal, 5, async () => page(await api.get("/kontiki/v1/status"), parameters)),
-    charts(signal, ["requests", "latency", "writes", "size", "cpu", "memory"]));
+  const [heading, details] = [h("h1"), h("div", { class: "stack" })];
+  const wait = () => {
+    heading.replaceChildren(mark("quiet", "Checking the cluster…"));
+    details.replaceChildren();
+  };
+  wait();
+  const discovery = api.resources().catch(() => []);
+  // A hidden tab does not ask, so its answer may be hours old.
+  document.addEventListener("visibilitychange", () => document.hidden || wait(), { signal });
+  body.append(heading, details, charts(signal, ["requests", "latency", "writes", "size", "cpu", "memory"]));
+  api.repeat(signal, 5, async () => {
+    const status = await api.getWithin(STATUS_SECONDS_MAX, "/kontiki/v1/status");
+    // The status does not wait long for the links to its subjects.
+    const resources = await Promise.race([discovery, new Promise((resolve) => setTimeout(resolve, 1000, []))]);
+    const [title, content] = [headline(status), page(status, parameters, resources)];
+    // Selected text delays an update, but must not keep an earlier health on the page.
+    if (heading.textContent !== title.textContent) [heading, details].forEach((box) => box.replaceChildren());
+    show(heading, title);
+    show(details, content);
+  }, (error) => {
+    heading.replaceChildren(headline({}));
+    details.replaceChildren(card("The status cannot be loaded", problem(error), h("p", {}, "On a server, try ", code("kontiki status"), ".")));
+  });
 }
 
-function page(status, parameters) {
-  const failing = status.workers?.failingPods ?? [];
-  const listed = new Set(failing.map(qualified));
-  const pending = (status.workers?.pendingPods ?? []).filter((pod) => !listed.has(qualified(pod)));
-  // Pods have their own tables, with links.
-  const findings = status.findings.filter(({ what }) => !what.startsWith("pod "));
-  const but = failing.length > 0 ? `; ${counted(failing.length, "pod")} ${failing.length > 1 ? "keep" : "keeps"} failing` : "";
+/** @param {Json} status */
+function headline({ health = "unknown", workers }) {
+  if (health === "unknown") return mark("warn", "The health of the cluster is unknown");
+  const failing = workers?.failingPods?.length;
+  const but = failing > 0 ? `; ${counted(failing, "pod")} ${failing > 1 ? "keep" : "keeps"} failing` : "";
+  return mark(TONES[health] ?? "warn", `The cluster is ${health}${but}`);
+}
+
+/** @type {(status: Json, parameters: ViewParameters, resources: Resource[]) => Child} */
+function page(status, parameters, resources) {
+  const [findings, pager] = paged("overview", parameters, status.findings, "findings", FINDINGS_MAX);
   return [
-    h("h1", {}, mark(TONES[status.health], `The cluster is ${status.health}${but}`)),
     h("div", { class: "tiles" }, tiles(status)),
-    findings.length > 0 && card("What to do", h("ul", { class: "findings" }, findings.map(finding))),
-    pods("Failing pods", paged("overview", parameters, failing, "failing", PODS_MAX)),
+    findings.length > 0 && card("What to do", h("ul", { class: "findings" }, findings.map((one) => finding(one, resources))), pager),
     card("Servers", members(status)),
-    pods("Pending pods", paged("overview", parameters, pending, "pending", PODS_MAX)),
   ];
 }
 
-function pods(title, [list, pager]) {
-  return list.length > 0 && card(title, table([
-    ["Pod", (pod) => link("workloads", { namespace: pod.namespace, pod: pod.name }, qualified(pod)), "long"],
-    ["Reason", (pod) => pod.reason, "long"],
-  ], list), pager);
+/** @type {(finding: Json, resources: Resource[]) => Child} */
+function finding({ health, name, severity, subject, what, fix }, resources) {
+  const [kind, ...path] = subject?.split("/") ?? [];
+  const resource = !NO_OBJECTS.includes(kind) &&
+    resources.find((one) => [one.kind.toLowerCase(), one.resource].includes(kind) && path.length === (one.namespaced ? 2 : 1))?.resource;
+  return h("li", {},
+    h("p", { class: "controls" }, mark(TONES[severity ?? health] ?? "warn", severity ?? health), name && h("strong", {}, name),
+      resource ? objectLink(resource, { namespace: path.at(-2), name: path.at(-1) }, subject) : subject && quiet(subject),
+      health === "unknown" && quiet("not checked")),
+    h("p", {}, what), h("p", {}, code(fix)));
 }
 
-function finding({ health, what, fix }) {
-  const tone = health === "healthy" ? "quiet" : TONES[health];
-  return h("li", {}, h("p", {}, mark(tone, ""), what), h("p", {}, code(fix)));
-}
-
+/** @param {Json} status */
 function tiles({ mayFail, members, workers, backups, certificates, store }) {
   const voters = members.filter((member) => member.role !== "learner");
   const answering = voters.filter((member) => member.reachable !== false).length;
@@ -56,12 +84,18 @@ function tiles({ mayFail, members, workers, backups, certificates, store }) {
     backups && tile("Last backup", backup ? ago(backup.time) : "None",
       backup && (backup.verified ? "verified" : "not verified"), (!backup || backups.failure) && "warn"),
     certificate && tile("Next certificate ends", `in ${duration(Math.max(0, -secondsSince(certificate.expires)))}`,
-      certificate.identity, certificate.state !== "ok" && "warn"),
+      `${certificate.identity}, on this server`, certificate.state !== "ok" && "warn"),
     store && tile("History reaches back to", clock(store.history.since.time), `revision ${store.history.since.revision}`),
   ];
 }
 
-function members({ members, store }) {
+/** @param {Json} status */
+function members({ members, servers = [], store }) {
+  /** @param {Json} member */
+  const disks = ({ id }) => {
+    const own = servers.find((server) => server.id === id);
+    return own?.disks?.length ? own.disks.map((disk) => h("div", {}, bytes(disk.freeBytes), quiet(` ${disk.use}`))) : quiet("unknown");
+  };
   const state = ({ reachable }) =>
     reachable == null ? quiet("unknown") : reachable ? mark("good", "reachable") : mark("bad", "unreachable");
   return [
@@ -71,6 +105,7 @@ function members({ members, store }) {
       ["Role", (member) => member.role],
       ["State", state],
       ["Version", (member) => member.version],
+      ["Free space", disks],
       ["Entries behind", ({ behind }) => behind != null && number(behind), "number"],
       ["Clock differs by", ({ skewMs }) => skewMs != null && `${number(skewMs)} ms`, "number"],
     ], members.toSorted((one, other) => one.address.localeCompare(other.address)), "This server keeps its objects in memory and has no peers."),

@@ -3,7 +3,7 @@
 import * as api from "./api.js";
 import { card, clock, counted, groups, h, link, query, quiet, svg, table } from "./dom.js";
 import { namespacePicker, paged, qualified, timeOf } from "./lists.js";
-import { automaticSwitch, change, object, writer } from "./object.js";
+import { automaticSwitch, cause, change, object, writer } from "./object.js";
 
 const CHANGES_MAX = 2000;
 const WARNINGS_MAX = 5;
@@ -34,7 +34,7 @@ export async function timeline(body, parameters) {
     changes.length > 0 && histogram(changes, runs.flat()),
     table([
       ["Time", ([row]) => clock(row.time)], ["Change", (run) => [change(run[0]), run.length > 1 && quiet(` ${run.length} times`)]],
-      ["Object", target, "long"], ["Writer", ([row]) => writer(row), "long"],
+      ["Object", target, "long"], ["Writer", ([row]) => cause(row), "long"],
     ], runs, "Nothing was changed in this range."), pager));
   if (runs.length) body.append(...warnings(events, runs.flat(), kept));
 }

@@ -13,6 +13,8 @@ type View = (body: HTMLElement, parameters: ViewParameters, signal: AbortSignal)
 type Column = [title: string, cell: (row: any) => Child, classes?: string];
 /** `resource` has the form "deployments.apps". */
 type ObjectName = { resource: string; namespace?: string; name: string };
-type Resource = { resource: string; plural: string; groupVersion: string; kind: string; namespaced: boolean };
+type Resource = { resource: string; plural: string; groupVersion: string; kind: string; namespaced: boolean; isEditable: boolean };
+/** The namespaces that a view reads, where "" stands for all, and the `others` that the user could choose. */
+type Scope = { namespaces: string[]; isRestricted: boolean; others: string[] };
 /** `code` is the status of the response, if there was one. */
 type RequestError = Error & { code?: number };

@@ -1,9 +1,9 @@
-// The pods of a namespace below their owners, and why a pod is not running.
+// The pods of all namespaces or of one below their owners, those with a problem first.
 
 import * as api from "./api.js";
-import { card, groups, h, link, mark, number, problem, quiet, table } from "./dom.js";
-import { eventsOf, eventTable, field, live, namespacePicker, objectLink, paged } from "./lists.js";
-import { reasons } from "./scheduling.js";
+import { card, groups, h, link, mark, number, quiet } from "./dom.js";
+import { field, live, namespacePicker, objectLink, paged, qualified, scope, scopeNote } from "./lists.js";
+import { pod, podState } from "./pod.js";
 
 /** @type {[string, string][]} */
 const KINDS = [
@@ -13,55 +13,91 @@ const KINDS = [
 /** Number of objects that are shown below one owner. Those with a problem come first. */
 const CHILDREN_MAX = 3;
 const ROOTS_MAX = 15;
+/** Number of objects of one kind that are read unless the user has chosen a namespace. So many pods take about 2 MB. */
+const OF_KIND_MAX = 500;
 const DEPTH_MAX = 4;
 const ORDER = { bad: 0, warn: 1, good: 2, quiet: 3 };
 
 /** @type {View} */
 export async function workloads(body, given, signal) {
-  const parameters = { namespace: "default", ...given };
-  const kept = { namespace: parameters.namespace, filter: given.filter };
-  const tree = live(signal, 5, async () => card(`Namespace ${kept.namespace}`, roots(await listAll(kept.namespace), parameters)));
-  body.append(
-    h("div", { class: "controls" }, h("h1", {}, "Workloads"), namespacePicker("workloads", kept, "default"), field("workloads", kept, "Name", { id: "filter" })),
-    h("div", { class: "columns" }, given.pod && live(signal, 5, () => podCard(parameters)), tree));
+  const parameters = given.pod ? { namespace: "default", ...given } : given;
+  const { namespace, filter } = parameters;
+  const kept = { namespace, filter };
+  body.append(h("div", { class: "controls" }, h("h1", {}, "Workloads"), namespace && link("workloads", { filter }, "All namespaces"),
+    namespacePicker("workloads", kept), field("workloads", kept, "Name", { id: "filter" })));
+  if (given.pod) await pod(body, parameters, signal);
+  const visible = await scope("pods", namespace);
+  if (!visible.namespaces.length) {
+    return body.append(h("section", {}, "No namespace was found in which you may list pods. Enter a namespace, or ask for the role view in one."));
+  }
+  const single = visible.namespaces.length === 1 && visible.namespaces[0];
+  body.append(live(signal, 5, async () => {
+    const lists = (await Promise.all(visible.namespaces.map((one) => listAll(one, !!namespace)))).flat();
+    const objects = [...new Map(lists.flatMap(({ items }) => items).map((item) => [item.metadata.uid, item])).values()];
+    return card(single ? `Namespace ${single}` : visible.isRestricted ? "Your namespaces" : "All namespaces",
+      scopeNote("workloads", "pods", visible), cutNote(lists, filter), roots(objects, parameters, !single));
+  }));
 }
 
-/** A user who may only read pods sees the pods. */
-function listAll(namespace) {
-  const list = async ([kind, version]) => {
-    const { items } = await api.get(api.pathOf(version, `${kind.toLowerCase()}s`, namespace)).catch((error) => {
-      if (error.code === 403 && kind !== "Pod") return { items: [] };
+/**
+ * The objects of each kind in a namespace, or in all. A user who may only read pods sees the pods.
+ * @param {string} namespace
+ * @param {boolean} isWhole
+ */
+async function listAll(namespace, isWhole) {
+  /** @type {(kind: [string, string], fieldSelector?: string) => Promise<{kind: string, isCut: boolean, items: Json[]}>} */
+  const list = async ([kind, version], fieldSelector) => {
+    const plural = `${kind.toLowerCase()}s`;
+    const path = api.pathOf(version, plural, namespace);
+    const { items, metadata, isCut } = await (isWhole ? api.get(path) : api.page(path, { limit: OF_KIND_MAX, fieldSelector })).catch((error) => {
+      if (error.code === 403 && kind !== "Pod") return /** @type {Json} */ ({ items: [] });
       throw error;
     });
-    const resource = [`${kind.toLowerCase()}s`, ...version.split("/").slice(0, -1)].join(".");
-    return items.map((item) => ({ ...item, kind, resource, state: kind === "Pod" ? podState(item) : ownerState(kind, item) }));
+    const resource = [plural, ...version.split("/").slice(0, -1)].join(".");
+    const stated = items.map((item) => ({ ...item, kind, resource, state: kind === "Pod" ? podState(item) : ownerState(kind, item) }));
+    return { kind, isCut: isCut || !!metadata?.continue, items: stated };
   };
-  return Promise.all(KINDS.map(list)).then((lists) => lists.flat());
+  const lists = await Promise.all(KINDS.map((kind) => list(kind)));
+  // The pods that users look for must not depend on the place of their namespace in the alphabet.
+  if (lists.at(-1)?.isCut) lists.push(await list(["Pod", "v1"], "status.phase!=Running,status.phase!=Succeeded"));
+  return lists;
 }
 
-function roots(all, parameters) {
+/** @type {(lists: {kind: string, isCut: boolean}[], filter?: string) => Child} */
+function cutNote(lists, filter) {
+  const kinds = new Set(lists.filter(({ isCut }) => isCut).map(({ kind }) => `${kind}s`));
+  return kinds.size > 0 && h("p", { class: "warn" },
+    `This list is incomplete: it has only the first ${number(OF_KIND_MAX)} ${[...kinds].join(", ")}`,
+    kinds.has("Pods") && `, and up to ${number(OF_KIND_MAX)} pods that are pending or have failed`, ". Choose a namespace to see all of its workloads",
+    filter && [", or ", link("search", { text: filter }, "search the whole cluster")], ".");
+}
+
+/** @type {(all: Json[], parameters: ViewParameters, hasNamespaces: boolean) => Child} */
+function roots(all, parameters, hasNamespaces) {
   const objects = all.filter(({ metadata }) => metadata.name.includes(parameters.filter ?? ""));
   const known = new Set(objects.map((object) => object.metadata.uid));
+  /** @param {Json} object */
   const owner = ({ metadata }) => metadata.ownerReferences?.find(({ uid }) => known.has(uid))?.uid;
   const owned = new Map(groups(objects, owner));
   const below = (uid) => {
-    const isPast = ({ kind, spec, metadata }) => uid && kind === "ReplicaSet" && !spec.replicas && !owned.has(metadata.uid);
+    const isPast = ({ kind, spec, metadata }) => metadata.ownerReferences && kind === "ReplicaSet" && !spec.replicas && !owned.has(metadata.uid);
     return (owned.get(uid) ?? []).filter((child) => !isPast(child)).sort((one, other) => ORDER[one.state.tone] - ORDER[other.state.tone]);
   };
   // Owners can form a circle, which the parameter `owner` could enter.
   const level = (children, depth, more) => children.length > 0 && h("ul", { class: "tree" }, children.map((child) => {
     const own = depth < DEPTH_MAX ? below(child.metadata.uid) : [];
     const rest = own.length > CHILDREN_MAX &&
-      link("workloads", { namespace: parameters.namespace, owner: child.metadata.uid }, `and ${number(own.length - CHILDREN_MAX)} more`);
-    return h("li", {}, line(child), level(own.slice(0, CHILDREN_MAX), depth + 1, rest));
+      link("workloads", { namespace: child.metadata.namespace, owner: child.metadata.uid }, `and ${number(own.length - CHILDREN_MAX)} more`);
+    return h("li", {}, line(child, hasNamespaces && depth === 1), level(own.slice(0, CHILDREN_MAX), depth + 1, rest));
   }), more && h("li", {}, more));
   const [shown, pager] = paged("workloads", parameters, below(parameters.owner), "page", ROOTS_MAX);
   return [level(shown, 1) || h("p", { class: "quiet" }, "No workloads were found."), pager];
 }
 
-function line({ kind, resource, metadata, state }) {
+/** @type {(object: Json, hasNamespace: boolean) => Child} */
+function line({ kind, resource, metadata, state }, hasNamespace) {
   return [
-    quiet(`${kind} `), objectLink(resource, metadata, metadata.name), " ",
+    quiet(`${kind} `), objectLink(resource, metadata, hasNamespace ? qualified(metadata) : metadata.name), " ",
     mark(state.tone, state.text), state.why && h("p", { class: "quiet" }, state.why),
   ];
 }
@@ -76,67 +112,4 @@ function ownerState(kind, { spec, status = {} }) {
   const [ready = 0, wanted = 0] =
     kind === "DaemonSet" ? [status.numberReady, status.desiredNumberScheduled] : [status.readyReplicas, spec.replicas];
   return { tone: ready < wanted ? "warn" : "good", text: `${ready} of ${wanted} ready` };
-}
-
-/** @param {Json} pod */
-const containersOf = ({ status = {} }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])];
-const exit = ({ exitCode, reason }) => `exited with code ${exitCode}${reason ? ` (${reason})` : ""}`;
-
-/** The first thing that keeps a pod from running, in the order in which a pod starts. */
-function podState(pod) {
-  const { metadata, status = {} } = pod;
-  const failing = (type) => status.conditions?.find((found) => found.type === type && found.status !== "True");
-  if (metadata.deletionTimestamp) {
-    return { tone: "warn", text: "Terminating", why: metadata.finalizers && `It waits for ${metadata.finalizers.join(", ")}.` };
-  }
-  if (status.phase === "Succeeded") return { tone: "quiet", text: "Completed" };
-  if (status.phase === "Failed" && status.reason) return { tone: "bad", text: status.reason, why: status.message };
-  const unscheduled = failing("PodScheduled");
-  if (unscheduled) return { tone: "bad", text: unscheduled.reason, why: unscheduled.message };
-  if (!pod.spec.nodeName) return { tone: "warn", text: "Pending", why: `${pod.spec.schedulerName} has not looked at it yet.` };
-  for (const { name, state: { waiting, terminated }, lastState } of containersOf(pod)) {
-    if (terminated?.exitCode) return { tone: "bad", text: terminated.reason, why: `Container ${name} ${exit(terminated)}.` };
-    if (!waiting || waiting.reason === "PodInitializing") continue;
-    const why = lastState?.terminated ? `Container ${name} ${exit(lastState.terminated)}.` : waiting.message;
-    return { tone: waiting.reason === "ContainerCreating" ? "warn" : "bad", text: waiting.reason, why };
-  }
-  const unready = failing("Initialized") ?? failing("Ready");
-  if (unready) return { tone: "warn", text: "Not ready", why: unready.message ?? unready.reason };
-  return { tone: status.phase === "Running" ? "good" : "warn", text: status.phase };
-}
-
-async function podCard(parameters) {
-  const { namespace, pod: name } = parameters;
-  const history = link("timeline", { resource: "pods", namespace, name }, "History of this pod");
-  const pod = await api.optional(api.pathOf("v1", "pods", namespace, name));
-  if (!pod) return card(`Pod ${name}`, h("p", {}, "This pod does not exist. ", history));
-  pod.state = podState(pod);
-  const events = await eventsOf(pod);
-  const warning = pod.state.tone === "warn" && events?.find((event) => event.type === "Warning");
-  const containerState = ({ state, ready }) =>
-    state.running ? (ready ? "ready" : "not ready") : state.waiting?.reason ?? (state.terminated && exit(state.terminated));
-  return card(`Pod ${name}`,
-    h("p", {}, mark(pod.state.tone, pod.state.text), pod.spec.nodeName && [" on node ", objectLink("nodes", { name: pod.spec.nodeName })]),
-    h("p", { id: "why" }, pod.state.why, warning && ` ${warning.message}`),
-    h("p", { class: "controls" }, history, link("objects", { resource: "pods", namespace, name }, "Manifest"),
-      containersOf(pod).some(({ state }) => state.running) && link("terminal", { namespace, pod: name }, "Terminal")),
-    !pod.spec.nodeName && await reasons(parameters),
-    h("h3", {}, "Containers"),
-    table([["Name", (one) => one.name], ["State", containerState, "long"], ["Restarts", (one) => one.restartCount, "number"]],
-      containersOf(pod), "No container has been started."),
-    h("h3", {}, "Events"),
-    eventTable(events),
-    await log(pod));
-}
-
-/** The log of the container that most likely explains the state: of its last run, if it waits for a restart. */
-async function log(pod) {
-  const started = containersOf(pod).filter(({ state, lastState }) => !state.waiting || lastState?.terminated);
-  const container = started.find(({ ready }) => !ready) ?? started.at(-1);
-  if (!container) return null;
-  const { namespace, name } = pod.metadata;
-  const wanted = { container: container.name, previous: !!container.state.waiting, tailLines: 100, limitBytes: 65536 };
-  const lines = await api.text(`${api.pathOf("v1", "pods", namespace, name)}/log`, wanted)
-    .then((text) => (text ? h("pre", { tabindex: 0 }, text) : h("p", { class: "quiet" }, "The log is empty.")), problem);
-  return [h("h3", {}, `Log of ${container.name}`), lines];
 }

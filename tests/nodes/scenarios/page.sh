@@ -11,8 +11,9 @@ pod huge 'resources: {requests: {cpu: 999}}'
 pod unmounted 'volumeMounts: [{name: files, mountPath: /files}]' 'volumes: [{name: files, configMap: {name: absent}}]'
 apply v1 PersistentVolumeClaim data 'spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}'
 mount='volumeMounts: [{name: data, mountPath: /data}]'
-pod writer "$mount" "volumes: [{name: data, persistentVolumeClaim: {claimName: data}}],
-    initContainers: [{name: fill, image: 'busybox:1.36', command: [dd, if=/dev/urandom, of=/data/file, bs=1k, count=2048], $mount}]"
+pod writer "$mount, resources: {requests: {cpu: 50m, memory: 16Mi}, limits: {memory: 64Mi}}" "volumes: [{name: data, persistentVolumeClaim: {claimName: data}}],
+    initContainers: [{name: fill, image: 'busybox:1.36', $mount,
+        command: [sh, -c, 'dd if=/dev/urandom of=/data/file bs=1k count=2048; head -c 600 /dev/zero | tr -c x x']}]"
 kubectl expose deployment web --port 80
 kubectl create service clusterip idle --tcp 80
 kubectl create ingress web --rule 'shop.example/=web:80' --rule 'shop.example/old=gone:80' --rule 'shop.example/admin=web:81'

@@ -30,15 +30,20 @@ const FILES: &[(&str, &str, &str)] = &[
     ("charts.js", SCRIPT, include_str!("../../../ui/charts.js")),
     ("claims.js", SCRIPT, include_str!("../../../ui/claims.js")),
     ("clients.js", SCRIPT, include_str!("../../../ui/clients.js")),
+    ("diff.js", SCRIPT, include_str!("../../../ui/diff.js")),
     ("dom.js", SCRIPT, include_str!("../../../ui/dom.js")),
+    ("editor.js", SCRIPT, include_str!("../../../ui/editor.js")),
+    ("helm.js", SCRIPT, include_str!("../../../ui/helm.js")),
     ("lists.js", SCRIPT, include_str!("../../../ui/lists.js")),
     ("main.js", SCRIPT, include_str!("../../../ui/main.js")),
+    ("manifest.js", SCRIPT, include_str!("../../../ui/manifest.js")),
     ("network.js", SCRIPT, include_str!("../../../ui/network.js")),
     ("nodes.js", SCRIPT, include_str!("../../../ui/nodes.js")),
     ("object.js", SCRIPT, include_str!("../../../ui/object.js")),
     ("objects.js", SCRIPT, include_str!("../../../ui/objects.js")),
     ("oidc.js", SCRIPT, include_str!("../../../ui/oidc.js")),
     ("overview.js", SCRIPT, include_str!("../../../ui/overview.js")),
+    ("pod.js", SCRIPT, include_str!("../../../ui/pod.js")),
     ("revert.js", SCRIPT, include_str!("../../../ui/revert.js")),
     ("scheduling.js", SCRIPT, include_str!("../../../ui/scheduling.js")),
     ("screen.js", SCRIPT, include_str!("../../../ui/screen.js")),
@@ -47,6 +52,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("terminal.js", SCRIPT, include_str!("../../../ui/terminal.js")),
     ("timeline.js", SCRIPT, include_str!("../../../ui/timeline.js")),
     ("workloads.js", SCRIPT, include_str!("../../../ui/workloads.js")),
+    ("yaml.js", SCRIPT, include_str!("../../../ui/yaml.js")),
 ];
 
 /// Nothing but these files is loaded, and no text can become markup.

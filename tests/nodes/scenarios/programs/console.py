@@ -10,6 +10,7 @@ import tempfile
 
 import browser
 import cluster
+import daily
 import issuer
 from browser import go, run, view
 
@@ -53,7 +54,8 @@ def create(version, kind, objects, namespace="shop"):
 def fill():
     create("v1", "Namespace", {"shop": {}})
     version = {"name": "v1", "served": True, "storage": True}
-    version["schema"] = {"openAPIV3Schema": {"type": "object", "properties": {"note": {"type": "string"}}}}
+    properties = {"note": {"type": "string"}, "free": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    version["schema"] = {"openAPIV3Schema": {"type": "object", "properties": properties}}
     version["additionalPrinterColumns"] = [{"name": "Note", "type": "string", "jsonPath": ".note"}]
     names = {"plural": "widgets", "kind": "Widget"}
     spec = {"group": "example.com", "scope": "Namespaced", "names": names, "versions": [version]}
@@ -143,6 +145,7 @@ with tempfile.TemporaryDirectory() as folder, browser.started() as page:
         page.sees("The cluster is healthy")
         assert {text: page.run(DRAW, text) for text in SCREENS} == SCREENS
         lists(page)
+        daily.work(page, PODS)
         sign_in(page, link, provider)
     run("rm", "-f", "config")
     with server("--ui-oidc-client-id=page") as link:

@@ -1,5 +1,6 @@
 """A user of the web page: visitor.py MARKUP. With SCREENSHOTS, each view is saved to that folder in four forms."""
 
+import json
 import os
 import subprocess
 import sys
@@ -17,9 +18,29 @@ SOCKET = """return import('./api.js').then((api) => new Promise((resolve) => {
 ESCAPE = "\ue00c"
 
 
+def same_findings(page):
+    """The page has the findings of the command, in its order. The command adds its flags to the next steps."""
+    shown = """return [...document.querySelectorAll('.findings li')]
+        .map((item) => ['.mark', 'strong', 'code'].map((part) => item.querySelector(part).textContent))"""
+
+    def both():
+        findings = json.loads(run(KONTIKI, "status", "-ojson"))["findings"]
+        return page.run(shown), [[finding[key] for key in ("severity", "name", "fix")] for finding in findings]
+
+    def are_equal():
+        rows, wanted = both()
+        return len(rows) == len(wanted) > 0 and all(
+            row[:2] == other[:2] and other[2].startswith(row[2]) for row, other in zip(rows, wanted, strict=True))
+
+    browser.until(are_equal, explain=both)
+
+
 def read(page):
     view(page, "overview", "The cluster is healthy", "3 of 3 answer", "kontiki backup schedule", "Insufficient cpu")
     page.sees("1 pod keeps failing", "shop/crashing", "CrashLoopBackOff", "server-2")
+    same_findings(page)
+    page.click("link text", "Workloads")
+    page.sees("All namespaces", "shop/web")
     go(page, "workloads?namespace=shop&pod=crashing")
     view(page, "workloads", "Deployment web", "1 of 1 ready", "exited with code 3", MARKUP, "Unschedulable")
     go(page, "workloads?namespace=shop&pod=unmounted")
@@ -35,10 +56,18 @@ def read(page):
 def daily(page):
     go(page, "workloads?namespace=shop&pod=huge")
     view(page, "reasons", "Reason for each node", "server-2", "cpu: 999 cores requested")
+    go(page, "workloads?namespace=shop&pod=writer")
+    view(page, "pod", "busybox:1.36", "cores used", "iB used")
+    page.sees("request 0.05 cores, no limit", "request 16 MiB, limit 64 MiB")
+    page.click("xpath", "//option[.='fill']")
+    view(page, "log", "Log of fill", "x" * 600)
+    sizes = "const log = document.querySelector('#log'); return [log.scrollWidth, log.clientWidth]"
+    content, width = page.run(sizes)
+    assert content == width > 1000, (content, width)
     page.click("link text", "Network")
     view(page, "network", "shop.example/ → web:80 1 of 1 ready", "no such Service", "no such port", "matches app=idle")
     page.click("link text", "Claims")
-    view(page, "claims", "shop/data", "2.0 MiB of 10 MiB", "writer")
+    view(page, "claims", "shop/data", "2.0 MiB of 10 MiB", "writer", "Last backup", "server-")
     page.click("link text", "Nodes")
     view(page, "nodes", "server-2", " cores of ", "iB of ")
     page.click("link text", "server-1")

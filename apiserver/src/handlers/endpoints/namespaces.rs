@@ -1,0 +1,32 @@
+//! Names the namespaces in which the user may list a resource, so that the web page can open on them. A user with a role in
+//! one namespace can neither list namespaces nor read the bindings that would tell which one it is.
+
+use crate::resources::status::{ApiError, ApiResult};
+use crate::state::context::Context;
+use access::rbac::Attributes;
+use json_tree::json;
+use schema::Tree;
+
+/// As many as the page suggests to a user who may list all namespaces.
+const NAMES_MAX: usize = 500;
+
+pub(super) fn report(context: &Context) -> ApiResult<Tree> {
+    let resource = context.query.text("resource");
+    if resource.is_empty() {
+        return Err(ApiError::BadRequest("the parameter resource must name a resource, such as pods".into()));
+    }
+    let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+    let (view, mut names) = (context.server.store.view(), Vec::new());
+    for entry in view.list("namespaces", None, None) {
+        context.spend(0)?;
+        let name: &str = &entry.object.key.name;
+        if context.check(&Attributes::resource("list", group, plural).in_namespace(name)).is_err() {
+            continue;
+        }
+        if names.len() == NAMES_MAX {
+            return Ok(json!({"names": names, "isCut": true}));
+        }
+        names.push(name.to_owned());
+    }
+    Ok(json!({"names": names, "isCut": false}))
+}

@@ -1,0 +1,160 @@
+// One pod: why it is not running, its containers with their images, CPU and memory, its events and its log.
+
+import * as api from "./api.js";
+import { bytes, card, code, cores, h, link, mark, number, problem, quantity, query, quiet, show, table } from "./dom.js";
+import { eventsOf, eventTable, live, objectLink } from "./lists.js";
+import { reasons } from "./scheduling.js";
+
+const LOG_LINES_MAX = 500;
+const LOG_BYTES_MAX = 1 << 20;
+/** A node that does not answer must not delay the reason for the state of its pod. */
+const USAGE_SECONDS_MAX = 3;
+
+/** @type {View} */
+export async function pod(body, parameters, signal) {
+  body.append(live(signal, 5, () => podCard(parameters)), logCard(parameters, signal));
+}
+
+/** @param {Json} pod */
+const containersOf = ({ status = {} }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])];
+const exit = ({ exitCode, reason }) => `exited with code ${exitCode}${reason ? ` (${reason})` : ""}`;
+
+/**
+ * The first thing that keeps a pod from running, in the order in which a pod starts.
+ * @param {Json} pod
+ * @returns {{tone: Tone, text: string, why?: string}}
+ */
+export function podState(pod) {
+  const { metadata, status = {} } = pod;
+  const failing = (type) => status.conditions?.find((found) => found.type === type && found.status !== "True");
+  if (metadata.deletionTimestamp) {
+    return { tone: "warn", text: "Terminating", why: metadata.finalizers && `It waits for ${metadata.finalizers.join(", ")}.` };
+  }
+  if (status.phase === "Succeeded") return { tone: "quiet", text: "Completed" };
+  if (status.phase === "Failed" && status.reason) return { tone: "bad", text: status.reason, why: status.message };
+  const unscheduled = failing("PodScheduled");
+  if (unscheduled) return { tone: "bad", text: unscheduled.reason, why: unscheduled.message };
+  if (!pod.spec.nodeName) return { tone: "warn", text: "Pending", why: `${pod.spec.schedulerName} has not looked at it yet.` };
+  for (const { name, state: { waiting, terminated }, lastState } of containersOf(pod)) {
+    if (terminated?.exitCode) return { tone: "bad", text: terminated.reason, why: `Container ${name} ${exit(terminated)}.` };
+    if (!waiting || waiting.reason === "PodInitializing") continue;
+    const why = lastState?.terminated ? `Container ${name} ${exit(lastState.terminated)}.` : waiting.message;
+    return { tone: waiting.reason === "ContainerCreating" ? "warn" : "bad", text: waiting.reason, why };
+  }
+  const unready = failing("Initialized") ?? failing("Ready");
+  if (unready) return { tone: "warn", text: "Not ready", why: unready.message ?? unready.reason };
+  return { tone: status.phase === "Running" ? "good" : "warn", text: status.phase };
+}
+
+/** @param {ViewParameters} parameters */
+async function podCard(parameters) {
+  const { namespace, pod: name } = parameters;
+  const history = link("timeline", { resource: "pods", namespace, name }, "History of this pod");
+  const pod = await api.optional(api.pathOf("v1", "pods", namespace, name));
+  if (!pod) return card(`Pod ${name}`, h("p", {}, "This pod does not exist. ", history));
+  const state = podState(pod);
+  const isRunning = containersOf(pod).some((one) => one.state.running);
+  const [events, usage] = await Promise.all([eventsOf(pod), isRunning ? usageOf(pod) : { absence: "no container is running." }]);
+  const warning = state.tone === "warn" && events?.find((event) => event.type === "Warning");
+  return card(`Pod ${name}`,
+    h("p", {}, mark(state.tone, state.text), pod.spec.nodeName && [" on node ", objectLink("nodes", { name: pod.spec.nodeName })]),
+    h("p", { id: "why" }, state.why, warning && ` ${warning.message}`),
+    h("p", { class: "controls" }, history, link("objects", { resource: "pods", namespace, name }, "Manifest"),
+      isRunning && link("terminal", { namespace, pod: name }, "Terminal")),
+    !pod.spec.nodeName && await reasons(parameters),
+    h("h3", {}, "Containers"),
+    containerTable(pod, usage),
+    h("h3", {}, "Events"),
+    eventTable(events));
+}
+
+/**
+ * What the containers use, or why that is not known.
+ * @param {Json} pod
+ * @returns {Promise<{containers?: Json[], absence?: string}>}
+ */
+function usageOf({ metadata: { namespace, name } }) {
+  return api.getWithin(USAGE_SECONDS_MAX, api.pathOf("metrics.k8s.io/v1beta1", "pods", namespace, name))
+    .catch((error) => ({ absence: error.code === 404 ? "the metrics API has no sample of this pod." : error.message }));
+}
+
+/** @type {(pod: Json, usage: {containers?: Json[], absence?: string}) => Child} */
+function containerTable({ spec, status = {} }, usage) {
+  const statuses = [...containersOf({ status }), ...(status.ephemeralContainerStatuses ?? [])];
+  /** @type {(list: Json[] | undefined, role: string) => Json[]} */
+  const rows = (list = [], role) => list.map((container) => {
+    /** @param {Json} other */
+    const named = ({ name }) => name === container.name;
+    const isSidecar = role === "init" && container.restartPolicy === "Always";
+    return { ...container, role: isSidecar ? "sidecar" : role, status: statuses.find(named), usage: usage.containers?.find(named)?.usage };
+  });
+  const state = ({ state, ready }) =>
+    state.running ? (ready ? "ready" : "not ready") : state.waiting?.reason ?? (state.terminated && exit(state.terminated));
+  /** @type {(resource: string, format: (value: number) => string) => Column[1]} */
+  const amounts = (resource, format) => (row) => [
+    h("div", {}, row.usage?.[resource] ? `${format(quantity(row.usage[resource]))} used` : quiet("not measured")),
+    h("div", {}, quiet(bounds(row.resources, resource, format)))];
+  return [
+    table([
+      ["Name", (row) => [row.name, row.role && quiet(` ${row.role}`)]],
+      ["State", (row) => (row.status ? state(row.status) : quiet("not started"))],
+      ["Restarts", (row) => row.status?.restartCount, "number"],
+      ["Image", (row) => code(row.image), "long"],
+      ["CPU", amounts("cpu", cores), "long"],
+      ["Memory", amounts("memory", bytes), "long"],
+    ], [...rows(spec.initContainers, "init"), ...rows(spec.containers, ""), ...rows(spec.ephemeralContainers, "ephemeral")]),
+    spec.resources && h("p", {}, `The whole pod: CPU ${bounds(spec.resources, "cpu", cores)}; memory ${bounds(spec.resources, "memory", bytes)}.`),
+    usage.absence && h("p", { class: "quiet" }, `The use of CPU and memory is not known: ${usage.absence}`),
+  ];
+}
+
+/** @type {(resources: Json | undefined, resource: string, format: (value: number) => string) => string} */
+function bounds(resources, resource, format) {
+  return ["request", "limit"].map((bound) => {
+    const amount = resources?.[`${bound}s`]?.[resource];
+    return amount ? `${bound} ${format(quantity(amount))}` : `no ${bound}`;
+  }).join(", ");
+}
+
+/**
+ * The end of a log. It follows new lines unless the user has scrolled up or selected text.
+ * @param {ViewParameters} parameters
+ * @param {AbortSignal} signal
+ */
+function logCard(parameters, signal) {
+  const [head, note, output] = [h("div"), h("div"), h("pre", { id: "log", class: "wrap tall", tabindex: 0, hidden: true })];
+  const section = h("section", { hidden: true }, head, output, note);
+  const path = api.pathOf("v1", "pods", parameters.namespace, parameters.pod);
+  api.repeat(signal, 5, async () => {
+    // The card of the pod shows why it cannot be read.
+    const started = containersOf(await api.get(path).catch(() => ({}))).filter(({ state, lastState }) => !state.waiting || lastState?.terminated);
+    // Without a choice, it is the container that most likely explains the state.
+    const container = started.find(({ name }) => name === parameters.container) ?? started.find(({ ready }) => !ready) ?? started.at(-1);
+    section.hidden = !container;
+    if (!container) return;
+    const previous = !!container.state.waiting || (!!parameters.previous && !!container.lastState?.terminated);
+    show(head, logHead(parameters, started, container, previous));
+    const text = await api.text(`${path}/log`, { container: container.name, previous, tailLines: LOG_LINES_MAX, limitBytes: LOG_BYTES_MAX });
+    const follows = output.scrollHeight - output.scrollTop - output.clientHeight < 20;
+    output.hidden = !text;
+    if (follows) {
+      if (output.textContent !== text) show(output, text);
+      output.scrollTop = output.scrollHeight;
+    }
+    const isCut = new TextEncoder().encode(text).length >= LOG_BYTES_MAX;
+    show(note, h("p", { class: isCut ? "warn" : "quiet" }, !text && "The log is empty.", !follows && "Scroll to the end to see new lines. ",
+      isCut ? `The newest lines are missing, because the last ${LOG_LINES_MAX} take more than ${bytes(LOG_BYTES_MAX)}. Use kubectl logs.`
+        : text.split("\n").length > LOG_LINES_MAX && `These are the last ${number(LOG_LINES_MAX)} lines.`));
+  }, (error) => show(note, problem(error)));
+  return section;
+}
+
+/** @type {(parameters: ViewParameters, started: Json[], container: Json, previous: boolean) => Child} */
+function logHead(parameters, started, { name, state, lastState }, previous) {
+  const select = h("select", { id: "container" }, started.map((one) => h("option", { selected: one.name === name }, one.name)));
+  select.onchange = () => (location.hash = `workloads?${query({ ...parameters, container: select.value, previous: "" })}`);
+  return h("div", { class: "controls log" }, h("h2", {}, `Log of ${name}`, previous && ", last run"),
+    !state.waiting && lastState?.terminated &&
+      link("workloads", { ...parameters, container: name, previous: previous ? "" : "true" }, previous ? "Present run" : "Last run"),
+    started.length > 1 && h("label", {}, "Container ", select));
+}

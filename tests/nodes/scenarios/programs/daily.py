@@ -1,0 +1,276 @@
+"""Daily work in the web page on `kontiki dev`: all namespaces, editing, Helm, warnings, and an unknown health."""
+
+import base64
+import gzip
+import json
+import os
+import pathlib
+import random
+
+import browser
+from browser import go, run, view
+
+MARKUP = "<img src=x onerror=alert(1)>"
+TEXT = "return document.querySelector('#manifest').value"
+ROWS = "return [...document.querySelectorAll('tbody tr')].map((row) => [...row.cells].map((cell) => cell.innerText))"
+SET_TEXT = """const input = document.querySelector('#manifest');
+    input.value = arguments[0];
+    input.dispatchEvent(new Event('input'))"""
+# Answers the requests for the status with a text and a code. Without a text they fail.
+FAKE_STATUS = """const [text, status] = arguments;
+    window.realFetch ??= fetch;
+    window.fetch = (url, options) => !url.startsWith('/kontiki/v1/status') ? realFetch(url, options)
+        : text ? Promise.resolve(new Response(text, {status})) : Promise.reject(new Error())"""
+# Returns the pairs of random lists whose hunks do not turn the one into the other.
+WRONG_HUNKS = """return import('./diff.js').then(({merge}) => arguments[0].filter(([one, other]) =>
+    [merge(one, other, one), merge(one, one, other), merge(one, other, other)]
+        .some(({lines}) => `${lines}` !== `${other}`)))"""
+ODD_STRINGS = [
+    *["on", "Off", "y", "N", "~", "null", "1e3", "1E3", ".5", "0x1F", "0o7", "010", "1_000", "12:30", ".inf", ".NaN"],
+    *["NaN", "2026-01-31", "<<", "=", "---", "...", "-", "?", "*a", "&a", "!a", "%a", "@a", "|", ">"],
+    *["", " ", "a: b", "a #b", "'", '"', "\\", "(hidden)", "__proto__", MARKUP, "9007199254740993", "k" * 1100],
+    *["a\nb", "a\nb\n", "a\n\n\nb\n", "a\n\n", "\na", " a\nb\n", "a \n  \n\tb\n", "a\r\nb\r\n", "# a\n---\n", "\n"],
+    *["\x00\x1b\x7f\x85\xa0", "a\u2028b\nc\n", "\ufeffa\uffff", "é😀\n漢\n"],
+]
+ODD_NUMBERS = [2**63 - 1, -(2**63), 2**53 + 1, 0.1, 1e21, 1e-7, 0]
+
+
+def kubectl(*words, **options):
+    return run("kubectl", "-n", "work", *words, **options)
+
+
+def stored(name):
+    return json.loads(kubectl("get", name, "-ojson"))
+
+
+def create(version, kind, name, **fields):
+    metadata = {"name": name} | fields.pop("metadata", {})
+    kubectl("create", "-f-", input=json.dumps({"apiVersion": version, "kind": kind, "metadata": metadata} | fields))
+
+
+def open_editor(page, resource, name):
+    go(page, f"objects?resource={resource}&namespace=work&name={name}")
+    page.sees(f" work/{name}", "Events")
+    page.click("link text", "Edit manifest")
+    page.sees("Review changes")
+
+
+def review(page, old, new):
+    text = page.run(TEXT)
+    assert old in text, text
+    page.run(SET_TEXT, text.replace(old, new, 1))
+    page.click("css selector", "#review")
+
+
+def save(page):
+    page.click("css selector", "#save")
+    page.sees("The object was saved")
+
+
+def switch_edit(page):
+    page.run("document.querySelector('main').append('Before the switch')")
+    page.click("css selector", "#edit")
+    page.sees_no("Before the switch")
+
+
+def workloads(page, pods):
+    kubectl("create", "deployment", "late", "--image=web")
+    kubectl("wait", "deployment/late", "--for=jsonpath={.status.replicas}=1", "--timeout=150s")
+    go(page, "workloads?filter=late")
+    view(page, "all-workloads", "All namespaces", "work/late")
+    assert ("This list is incomplete" in page.run("return document.body.innerText")) == (pods >= 500)
+    page.type("#namespace", "work\n")
+    page.sees("Namespace work", "Unschedulable")
+    page.click("xpath", "//span[.='Pod ']/following-sibling::a")
+    page.sees("no request, no limit", "not measured", "The use of CPU and memory is not known: no container is running")
+
+
+def edit(page):
+    open_editor(page, "deployments.apps", "late")
+    page.sees("Switch on Edit first")
+    assert page.run("return document.querySelector('#review').disabled")
+    page.run(SET_TEXT, page.run(TEXT).replace("replicas: 1", "replica: 2", 1))
+    switch_edit(page)
+    page.sees("This text has your unsaved changes")
+    page.click("css selector", "#review")
+    page.sees('unknown field "spec.replica"')
+    review(page, "replica: 2", "replicas: -2")
+    page.sees("must be greater than or equal to 0")
+    review(page, "replicas: -2", "replicas: [2")
+    page.sees("yaml: line")
+    review(page, "replicas: [2", "replicas: 2")
+    view(page, "edit", "The dry run has passed", "-   replicas: 1", "+   replicas: 2")
+    assert stored("deployment/late")["spec"]["replicas"] == 1
+
+    # Another writer comes between the dry run and the save. Both changes survive.
+    kubectl("set", "image", "deployment/late", "web=other")
+    kubectl("wait", "deployment/late", "--for=jsonpath={.status.replicas}=2", "--timeout=150s")
+    page.click("css selector", "#save")
+    page.sees("the object has been modified")
+    assert stored("deployment/late")["spec"]["replicas"] == 1
+
+    def is_saved():
+        """The controller may still write the status, which is another conflict."""
+        shown = page.run("return document.body.innerText")
+        for text, button in (("Merge with", "#merge"), ("Review it again", "#review"), ("dry run has passed", "#save")):
+            if text in shown:
+                page.click("css selector", button)
+        return "The object was saved" in shown
+
+    page.click("css selector", "#merge")
+    view(page, "merge", "Changes of other writers", "image: other")
+    browser.until(is_saved, explain=lambda: page.run("return document.body.innerText"))
+    spec = stored("deployment/late")["spec"]
+    assert (spec["replicas"], spec["template"]["spec"]["containers"][0]["image"]) == (2, "other")
+    review(page, "  resourceVersion:", "  # resourceVersion:")
+    page.sees("Keep resourceVersion")
+    page.click("css selector", "#discard")
+    page.sees("Edit manifest")
+    dice = random.Random(1)
+    pairs = [[dice.choices("abc", k=dice.randrange(9)) for _ in "12"] for _ in range(500)]
+    assert page.run(WRONG_HUNKS, pairs) == []
+
+
+def edit_odd_values(page):
+    dice = random.Random(1)
+    texts = ODD_STRINGS + ["".join(dice.choices("aa\n\n \t#:-|", k=dice.randrange(9))) for _ in range(300)]
+    values = {"list": texts, "map": {text: text for text in texts}, "numbers": ODD_NUMBERS}
+    values["nested"] = [[["a\nb\n"], {}, []], {"a": {"b": "c\nd"}, "e": None, "k" * 1100: {"f": [True]}}]
+    item = {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "odd"}}
+    item |= {"note": "old", "free": values}
+    kubectl("create", "--raw=/apis/example.com/v1/namespaces/work/widgets", "-f-", input=json.dumps(item))
+    before = stored("widget/odd")["free"]
+    assert before == values
+    open_editor(page, "widgets.example.com", "odd")
+    page.click("css selector", "#review")
+    page.sees("The server would store the object unchanged")
+    review(page, "note: old", f"note: {MARKUP}")
+    view(page, "edit-odd", f'+ note: "{MARKUP}"')
+    save(page)
+    after = stored("widget/odd")
+    assert (after["note"], after["free"]) == (MARKUP, before)
+
+
+def edit_secret(page):
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "key"}}
+    kubectl("apply", "-f-", input=json.dumps(secret | {"stringData": {"on": "first", "word": "second", "empty": ""}}))
+    before = stored("secret/key")
+    open_editor(page, "secrets", "key")
+    assert "first" not in page.run(TEXT) and before["data"]["on"] not in page.run(TEXT)
+    for old, new in (("word:", "other:"), ("\ndata:", "\nstringData:"), ('word: "(hidden)"', 'word: "(hidden)x"')):
+        review(page, old, new)
+        page.sees("has the mask (hidden), but the Secret has no value at this place")
+        page.run(SET_TEXT, page.run(TEXT).replace(new, old, 1))
+    review(page, "type: Opaque", "type: Opaque\nstringData: {word: third}")
+    view(page, "edit-secret", '+   word: "(hidden, changed)"')
+    save(page)
+    after = stored("secret/key")
+    assert after["data"] == before["data"] | {"word": "dGhpcmQ="}
+    assert after["metadata"]["annotations"] == before["metadata"]["annotations"]
+    assert "third" not in page.run(TEXT)
+
+
+def helm(page):
+    chart = pathlib.Path("chart")
+    chart.mkdir()
+    programs = [f"{os.environ['CACHE']}/clients/helm-{major}" for major in (3, 4)]
+    for program, name, driver in zip(programs * 2, "abcd", ("secret", "secret", "configmap", "configmap"), strict=True):
+        for version in ("1.0.0", "1.1.0"):
+            description = {"apiVersion": "v2", "name": "shop", "version": version, "appVersion": MARKUP}
+            (chart / "Chart.yaml").write_text(json.dumps(description))
+            run(program, "-nwork", "upgrade", "--install", name, "./chart", "--set=password=confidential",
+                env=os.environ | {"HELM_DRIVER": driver})
+    for name, content in (("bomb", gzip.compress(b" " * (40 << 20))), ("broken", b"confidential")):
+        labels = {"owner": "helm", "name": name, "version": "1", "status": "failed"}
+        record = {"release": base64.b64encode(content).decode()}
+        create("v1", "ConfigMap", name, metadata={"labels": labels}, data=record)
+    go(page, "helm")
+    view(page, "helm", "work/d", "The record is larger than 32 MiB", "The record cannot be decoded")
+    deployed = [row[:6] for row in page.run(ROWS) if row[2] == "deployed" and row[6].endswith(" ago")]
+    assert deployed == [[f"work/{name}", "2", "deployed", "shop", "1.1.0", MARKUP] for name in "abcd"]
+    assert "confidential" not in page.run("return document.body.textContent")
+    page.click("link text", "work/b")
+    view(page, "revisions", "Release work/b", "superseded")
+    revisions = [row[:4] for row in page.run(ROWS)]
+    assert revisions == [["2", "deployed", "shop", "1.1.0"], ["1", "superseded", "shop", "1.0.0"]]
+
+
+def warnings(page):
+    """The page shows the warnings of the dry run while nothing has changed yet."""
+
+    def announced(request):
+        path = f"/kontiki/v1/{request}&namespace=work&dryRun=All"
+        found = json.loads(kubectl("create", "--raw", path, "-f-", input="{}"))["warnings"]
+        assert found, request
+        return found
+
+    kubectl("create", "job", "once", "--image=web")
+    kubectl("delete", "job", "once")
+    go(page, "timeline?namespace=work&resource=jobs.batch&name=once")
+    page.click("css selector", "#preview")
+    view(page, "undelete-warning", "would come back", *announced("undelete?resource=jobs.batch&name=once"))
+    assert kubectl("get", "jobs", "-oname") == ""
+    owner = {"apiVersion": "v1", "kind": "Secret", "name": "key", "uid": stored("secret/key")["metadata"]["uid"]}
+    owner["controller"] = True
+    create("v1", "ConfigMap", "owned", metadata={"ownerReferences": [owner]}, data={"mode": "first"})
+    revision = stored("configmap/owned")["metadata"]["resourceVersion"]
+    kubectl("patch", "configmap/owned", "--type=merge", "-p", "data: {mode: second}")
+    go(page, f"timeline?namespace=work&resource=configmaps&name=owned&revert={revision}")
+    page.sees("Revert to revision", *announced(f"revert?resource=configmaps&name=owned&to=rev:{revision}"))
+    assert stored("configmap/owned")["data"] == {"mode": "second"}
+
+
+def status(page):
+    go(page, "overview")
+    page.sees("The cluster is healthy")
+    # Selected text does not keep the old health on the page.
+    page.run("getSelection().selectAllChildren(document.querySelector('h1'))")
+    page.run(FAKE_STATUS, "", 200)
+    view(page, "status-failed", "The health of the cluster is unknown", "The status cannot be loaded")
+    assert "healthy" not in page.run("return document.body.innerText")
+    finding = {"health": "unknown", "name": "CheckIncomplete", "severity": "warning", "subject": "pod/work/a"}
+    report = {"health": "unknown", "members": [], "findings": [finding | {"what": MARKUP, "fix": "kubectl get pods"}]}
+    page.run(FAKE_STATUS, json.dumps(report), 200)
+    go(page, "overview?again")
+    view(page, "status-unknown", "health of the cluster is unknown", "CheckIncomplete", "warning", MARKUP)
+    page.sees("kubectl get pods")
+    page.click("link text", "pod/work/a")
+    page.run("window.fetch = realFetch")
+    page.sees("This pod does not exist")
+
+
+def as_tenant(page):
+    kubectl("create", "serviceaccount", "tenant")
+    run("cp", "config", "tenant")
+    token = kubectl("create", "token", "tenant")
+    run("kubectl", "--kubeconfig=tenant", "config", "set-credentials", "tenant", f"--token={token}")
+    run("kubectl", "--kubeconfig=tenant", "config", "set-context", "--current", "--user=tenant")
+    page.open(run(os.environ["KONTIKI"], "-q", "ui", "--kubeconfig=tenant"))
+    page.sees("system:serviceaccount:work:tenant", "The health of the cluster is unknown")
+    page.click("link text", "Workloads")
+    page.sees("No namespace was found in which you may list pods")
+    kubectl("create", "rolebinding", "tenant", "--clusterrole=view", "--serviceaccount=work:tenant")
+    page.click("link text", "Helm")
+    view(page, "tenant-helm", "work/c", "You may not list Secrets")
+    page.click("link text", "Workloads")
+    view(page, "tenant", "Namespace work", "Deployment late")
+    assert "shop" not in page.run("return document.querySelector('main').textContent")
+    switch_edit(page)
+    open_editor(page, "configmaps", "owned")
+    review(page, "mode: second", "mode: third")
+    page.sees('cannot update resource "configmaps"')
+    assert "mode: third" in page.run(TEXT)
+    page.click("css selector", "#discard")
+
+
+def work(page, pods):
+    """Begins as the administrator with Edit off, and ends as another user."""
+    run("kubectl", "create", "namespace", "work")
+    workloads(page, pods)
+    edit(page)
+    edit_odd_values(page)
+    edit_secret(page)
+    helm(page)
+    warnings(page)
+    status(page)
+    as_tenant(page)
