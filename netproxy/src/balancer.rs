@@ -13,4 +13,4 @@ mod pool;
 mod sharing;
 
 pub(crate) use announce::{Exposures, TABLE, announce};
-pub use assign::assign;
+pub use assign::{assign, check_pool};

@@ -1,7 +1,7 @@
 //! The cluster DNS resolver of the node. `zone` computes the answers and is pure, `message` encodes and decodes DNS
 //! messages, `server` listens for queries, and `forward` sends those for names outside the cluster to other resolvers.
 //! `backlog` orders the datagrams of the clients, `cache` keeps the replies of the resolvers,
-//! `settings` and `custom` say which resolvers they are, and `counts` has the metrics.
+//! `settings` and `custom` say which resolvers they are, `silence` notices that they do not respond, and `counts` has the metrics.
 //!
 //! Upstream: `github.com/coredns/coredns/plugin/kubernetes`.
 
@@ -15,11 +15,13 @@ mod input;
 mod message;
 mod server;
 mod settings;
+mod silence;
 mod zone;
 
 pub use clients::Clients;
 pub(crate) use counts::Counts;
 pub use custom::Custom;
+pub use forward::Routes;
 pub use input::{records_of_service, records_of_slice};
 pub use message::{Alias, Outcome, answer};
 pub use server::{Resolver, Sockets, serve, system_resolvers};

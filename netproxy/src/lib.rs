@@ -19,6 +19,7 @@
 //! | `shares` | divides memory, slots and threads among namespaces and clients |
 //! | `vip` | holds an address that moves between hosts |
 //! | `health` | answers health checks |
+//! | `troubles` | records the failures that last, for `kontiki status` |
 //!
 //! *Invariant:* `model` and `diff` do not depend on how the kernel is programmed; `compile`, `model` and `diff` are pure.
 //!
@@ -43,6 +44,7 @@ pub mod policy;
 pub mod routes;
 mod run;
 pub mod shares;
+pub mod troubles;
 mod uninstall;
 pub mod views;
 mod vip;

@@ -99,6 +99,7 @@ pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFutu
         tokio::select! {
             result = resolving => result,
             result = proxying => result,
+            () = resolver.watch_nameservers() => Ok(()),
             () = stop.cancelled() => Ok(()),
         }
     })

@@ -98,6 +98,7 @@ struct Inner {
     rates: Rates,
     /// Sizes of volumes and logs.
     sizes: Sizes,
+    images_dir: Mutex<Option<std::path::PathBuf>>,
     began: Timestamp,
 }
 
@@ -144,6 +145,7 @@ impl Default for Metrics {
             probes: Counts::default(),
             rates: Rates::default(),
             sizes: Sizes::default(),
+            images_dir: Mutex::default(),
             began: Timestamp::now(),
         }))
     }
@@ -156,6 +158,15 @@ impl std::fmt::Debug for Metrics {
 }
 
 impl Metrics {
+    /// The directory in which the runtime keeps its images, once it has named it.
+    pub fn images_dir(&self) -> Option<std::path::PathBuf> {
+        self.0.images_dir.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_images_dir(&self, dir: &std::path::Path) {
+        *self.0.images_dir.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(dir.to_owned());
+    }
+
     /// Sets the node whose pods are counted.
     pub(crate) fn set_node(&self, name: &str, pods: &Pods) {
         // Fails only for an agent that is started twice with the same metrics.

@@ -61,7 +61,7 @@ pub(super) async fn lead(
         true => restarting("ingress", stop.clone(), |stop| ingress::control(client.clone(), stop))
             .map(drop)
             .boxed(),
-        false => ingress::remove(client.clone()).boxed(),
+        false => ingress::remove(client.clone(), stop.clone()).boxed(),
     }];
     let assign = |stop| netproxy::balancer::assign(client.clone(), ports.clone(), stop);
     tasks.extend(

@@ -4,6 +4,8 @@ use std::sync::{Arc, LazyLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use netproxy::views::Object;
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
@@ -11,6 +13,7 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
+use x509_parser::extensions::GeneralName;
 
 use crate::config::ClientAuth;
 
@@ -34,6 +37,43 @@ pub fn certified([chain, key]: &[String; 2]) -> Result<Arc<CertifiedKey>, String
         certified.keys_match().map_err(|error| format!("tls.key cannot be used with tls.crt: {error}"))?;
     }
     Ok(Arc::new(certified))
+}
+
+/// When a certificate is valid, and for which hosts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Validity {
+    /// Its beginning.
+    pub from: Timestamp,
+    /// Its end.
+    pub until: Timestamp,
+    /// Its DNS names, in lower case.
+    pub hosts: Vec<String>,
+}
+
+/// The validity of the first certificate in `tls.crt` of a Secret. Clients may ignore the others.
+pub fn validity(secret: &Object) -> Option<Validity> {
+    let chain = STANDARD.decode(secret.data.get("tls.crt")?).ok()?;
+    let first = CertificateDer::pem_slice_iter(&chain).next()?.ok()?;
+    let (_, first) = x509_parser::parse_x509_certificate(&first).ok()?;
+    // A certificate without an end has the last second of the year 9999, which is beyond the range of the type.
+    let [from, until] = [first.validity().not_before, first.validity().not_after]
+        .map(|time| Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX));
+    let names = first.subject_alternative_name().ok().flatten();
+    let hosts = names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
+        GeneralName::DNSName(host) => Some(host.to_ascii_lowercase()),
+        _ => None,
+    });
+    let hosts = hosts.collect();
+    Some(Validity { from, until, hosts })
+}
+
+/// Checks that the proxy can use the certificate and the key of a Secret.
+///
+/// # Errors
+/// Why it cannot. The text contains no part of the key.
+pub fn check_pair(secret: &Object) -> Result<(), String> {
+    certified(&["tls.crt", "tls.key"].map(|name| secret.data.get(name).cloned().unwrap_or_default()))
+        .map(drop)
 }
 
 pub fn authorities(pem: &str) -> Result<RootCertStore, String> {

@@ -1,5 +1,6 @@
 //! The ingress controller. `ingresses`, `gateways` and `routes` compute a `plan` for one object from the cached objects in a
-//! `context`, and `write` executes it. `planner` selects the plans that a change affects.
+//! `context`, and `write` executes it. `planner` selects the plans that a change affects, and `withdrawal` takes back the
+//! status of an object that is no longer served.
 //!
 //! A key of the work queue has the namespace of its object, by which the keys take turns. Its name is the object's kind and key.
 
@@ -16,6 +17,7 @@ mod planner;
 mod routes;
 mod settings;
 mod shares;
+mod withdrawal;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,28 +30,36 @@ use futures::future::{BoxFuture, join_all};
 use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::shares::Turns;
-use netproxy::views::{Caches, NAMESPACES, Object, SERVICES};
+use netproxy::views::{Caches, NAMESPACES, Object, SERVICES, items};
 use runtime::events::Style;
 use runtime::{
-    Cache, Client, Key, Next, Queue, Reconcile, Recorder, Regarding, Resource, Severity, Source, failure,
+    Cache, Client, Key, Metadata, Next, PatchKind, Queue, Reconcile, Recorder, Regarding, Resource, Severity,
+    Source, failure,
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{CompiledConfig, SECRETS, SOURCE};
 use context::GATEWAY_GROUP;
 pub(crate) use context::{CachedObject, Kind};
+pub use ingresses::foreign_because;
+use plan::CLASS;
+pub use plan::CONTROLLER;
 #[cfg(test)]
 pub(crate) use plan::name_of;
-use plan::{CLASS, CONTROLLER};
 pub(crate) use planner::{ObjectPlan, Planner};
+use withdrawal::Cause;
+pub use withdrawal::{NO_LONGER_SERVED, NOT_SERVED_SINCE, STATUS_MANAGER};
 use write::{PROTECTION, Writer};
 
 const DEFINITIONS: Resource =
     Resource::cluster("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition");
+const COMPONENT: &str = "ingress-controller";
 const WORKERS: usize = 4;
 /// How often an object that does not fit beside the others of its namespace is planned again.
 const CROWDED_RETRY: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(2);
+/// A policy of the cluster may refuse a write for good, and each attempt lists all Ingresses.
+const WITHDRAWAL_RETRY_MAX: Duration = Duration::from_secs(300);
 
 /// The IngressClass of Kontiki. It is not marked as the default, which would take Ingresses from an installed controller.
 pub fn ingress_class() -> Value {
@@ -61,54 +71,58 @@ pub fn control(client: Client, stop: CancellationToken) -> BoxFuture<'static, ()
     Box::pin(stop.clone().run_until_cancelled_owned(run(client, stop)).map(drop))
 }
 
-/// Deletes the entrances and the IngressClass, so that another controller can have their ports.
-pub async fn remove(client: Client) {
+/// Deletes the entrances and the IngressClass, so that another controller can have their ports. The objects that were served
+/// lose their addresses. Their events are written until `stop`.
+pub async fn remove(client: Client, stop: CancellationToken) {
     for (resource, name) in [(NAMESPACES, INGRESS_NAMESPACE), (Kind::IngressClass.resource(), CLASS)] {
         while let Err(error) = write::delete(&client, &resource, name).await {
             tracing::debug!(%error, name, "failed to delete an object of the ingress controller, retrying");
             tokio::time::sleep(RETRY).await;
         }
     }
+    let (recorder, mut pause) = (Recorder::start(client.clone(), COMPONENT, Style::Count, stop), RETRY);
+    while let Err(error) = withdrawal::withdraw_all(&client, &recorder).await {
+        tracing::warn!(%error, "failed to remove the addresses of Ingresses and Gateways, retrying");
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(WITHDRAWAL_RETRY_MAX);
+    }
 }
 
 /// The Ingress of a stored configuration, and its hosts that no other namespace has.
 pub fn held_hosts(secret: &Object) -> Option<(Key, BTreeSet<String>)> {
-    Some((ingress_of(secret)?, claims::held(&CompiledConfig::decode(secret)?)))
+    Some((ingress_of(&secret.metadata)?, claims::held(&CompiledConfig::decode(secret)?)))
 }
 
-/// Describes the Ingresses with a protecting annotation that is not applied, each kind of them with its fix.
-pub async fn unprotected(client: &Client) -> Result<Vec<(String, &'static str)>, kube::Error> {
-    const NAMES_MAX: usize = 5;
-    let mut findings = Vec::new();
-    for (state, what, fix) in [
-        (
-            "ignored",
-            "are served without the protection that their annotations ask for",
-            "read docs/operate/ingress-annotations.md, then run: kontiki config set ingress-annotations=apply",
-        ),
-        (
-            "closed",
-            "answer 503, because an annotation or a path cannot be applied",
-            "see their events: kubectl describe ingress",
-        ),
-    ] {
-        let (selector, limit) = (format!("{PROTECTION}={state}"), (NAMES_MAX + 1).to_string());
-        let list = client
-            .list::<Object>(&SECRETS, INGRESS_NAMESPACE, &[("labelSelector", &selector), ("limit", &limit)])
-            .await?;
-        let names: Vec<_> =
-            list.items.iter().filter_map(ingress_of).take(NAMES_MAX).map(|key| key.to_string()).collect();
-        let more = if list.items.len() > NAMES_MAX { " and others" } else { "" };
-        findings.extend(
-            (!names.is_empty()).then(|| (format!("Ingresses {what}: {}{more}", names.join(", ")), fix)),
-        );
-    }
-    Ok(findings)
+/// What the metadata of a stored configuration says about an Ingress.
+pub struct Compiled {
+    /// The Ingress.
+    pub ingress: Key,
+    /// Whether it is served without a protection that its annotations ask for.
+    pub is_unprotected: bool,
+    /// Whether rules return 503, because an annotation or a path cannot be applied.
+    pub is_closed: bool,
 }
 
-fn ingress_of(secret: &Object) -> Option<Key> {
-    let (namespace, name) =
-        secret.metadata.annotations.get(SOURCE)?.strip_prefix("Ingress/")?.split_once('/')?;
+/// The Ingresses that have compiled rules. It reads no keys.
+///
+/// # Errors
+/// The stored configurations cannot be listed.
+pub async fn compiled(client: &Client) -> Result<Vec<Compiled>, kube::Error> {
+    let secrets = client.list_metadata(&SECRETS, INGRESS_NAMESPACE).await?.items;
+    let described = secrets.iter().filter_map(|secret| {
+        let state = secret.metadata.labels.get(PROTECTION).map(String::as_str);
+        let ingress = ingress_of(&secret.metadata)?;
+        Some(Compiled {
+            ingress,
+            is_unprotected: state == Some("ignored"),
+            is_closed: state == Some("closed"),
+        })
+    });
+    Ok(described.collect())
+}
+
+fn ingress_of(secret: &Metadata) -> Option<Key> {
+    let (namespace, name) = secret.annotations.get(SOURCE)?.strip_prefix("Ingress/")?.split_once('/')?;
     Some(Key::new(namespace, name))
 }
 
@@ -130,7 +144,7 @@ async fn run(client: Client, stop: CancellationToken) {
     )
     .await;
     let queue = Queue::with_retry_max(RETRY * 5);
-    let recorder = Recorder::start(client.clone(), "ingress-controller", Style::Count, stop.clone());
+    let recorder = Recorder::start(client.clone(), COMPONENT, Style::Count, stop.clone());
     let undefined = Kind::OPTIONAL.map(|kind| (kind, AtomicBool::new(false))).into();
     let (planner, turns) = (Arc::new(Planner::new(&queue)), Turns::new(1, 1));
     let controller = Arc::new(Controller { client: client.clone(), recorder, planner, turns, undefined });
@@ -197,6 +211,34 @@ impl Controller {
         self.undefined[&kind].store(false, SeqCst);
     }
 
+    /// Withdraws the status of an object that is not served. The cache lacks its managed fields, so it is read again.
+    async fn withdraw(&self, kind: Kind, object: &Object, cause: Cause<'_>) -> Result<(), kube::Error> {
+        if !cause.was_compiled && !has_addresses(object) {
+            return Ok(());
+        }
+        let Metadata { namespace, name, resource_version, .. } = &object.metadata;
+        let whole: Value = self.client.get(&kind.resource(), namespace, name).await?;
+        // A later version may have a class of Kontiki again. If it has not, its plan comes here too.
+        if whole["metadata"]["resourceVersion"] != *resource_version {
+            return Ok(());
+        }
+        withdrawal::withdraw((&self.client, &self.recorder), kind, &whole, cause).await
+    }
+
+    /// Removes [`NOT_SERVED_SINCE`] from an Ingress that Kontiki or another controller serves again.
+    async fn unmark(&self, plan: &plan::Plan, ingress: &Object) -> Result<(), kube::Error> {
+        let Metadata { namespace, name, annotations, .. } = &ingress.metadata;
+        if !annotations.contains_key(NOT_SERVED_SINCE) || (plan.disowned.is_some() && !has_addresses(ingress))
+        {
+            return Ok(());
+        }
+        let version = &ingress.metadata.resource_version;
+        let patch =
+            json!({"metadata": {"resourceVersion": version, "annotations": {NOT_SERVED_SINCE: null}}});
+        let resource = Kind::Ingress.resource();
+        self.client.patch(&resource, (namespace, name, "status"), PatchKind::Merge, &patch).await.map(drop)
+    }
+
     async fn plan(&self, queued: &Key) -> Option<ObjectPlan> {
         let turn = self.turns.take(&queued.namespace.as_str().into(), [0; 4].into()).await;
         let is_filled =
@@ -213,6 +255,11 @@ impl Controller {
             Err(error) => std::panic::resume_unwind(error.try_into_panic().ok()?),
         }
     }
+}
+
+/// Whether the status of an Ingress or a Gateway has addresses.
+fn has_addresses(Object { status, .. }: &Object) -> bool {
+    [&status["loadBalancer"]["ingress"], &status["addresses"]].iter().any(|list| !items(list).is_empty())
 }
 
 impl Reconcile for Controller {
@@ -249,7 +296,13 @@ impl Reconcile for Controller {
                     message,
                 );
             }
+            if let Some(why) = &plan.disowned {
+                self.withdraw(kind, object, Cause { why, was_compiled: config.is_some() }).await?;
+            }
             writer.status(&plan, &resource, object).await?;
+            if kind == Kind::Ingress {
+                self.unmark(&plan, object).await?;
+            }
         }
         written.map(|()| if lacks_room { Next::After(CROWDED_RETRY) } else { Next::Change })
     }

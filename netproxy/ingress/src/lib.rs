@@ -17,6 +17,10 @@ mod passwords;
 mod proxy;
 mod template;
 
-pub use control::{control, held_hosts, ingress_class, remove, unprotected};
+pub use certificates::{Validity, check_pair, validity};
+pub use control::{
+    CONTROLLER, Compiled, NO_LONGER_SERVED, NOT_SERVED_SINCE, STATUS_MANAGER, compiled, control,
+    foreign_because, held_hosts, ingress_class, remove,
+};
 pub use offline::{Offline, Outcome};
 pub use proxy::{Options, decode_response, serve};

@@ -40,9 +40,11 @@ mod workers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use netproxy::model::INGRESS_NAMESPACE;
+use netproxy::troubles::{self, Trouble};
 use netproxy::views::{Caches, Object, SERVICES, SLICES, Slice, items, port};
 use runtime::{Client, Source};
 use tokio_util::sync::CancellationToken;
@@ -53,6 +55,8 @@ pub use http1::decode_response;
 use loader::Loader;
 use relay::Proxy;
 use workers::Workers;
+
+const PORT_NOTED_EVERY: Duration = Duration::from_secs(2);
 
 /// The configuration of the proxy.
 pub struct Options {
@@ -120,10 +124,8 @@ async fn run(client: Client, options: Options, proxy: &Arc<Proxy>, serving: &mut
             let (shared, entry) =
                 ((proxy.clone(), workers.clone()), open.entry((node_port, address.clone())));
             let ranges = options.node_ports.clone();
-            let serving = async move {
-                accept::serve(netproxy::listen::on(node_port, true, "ingress").await, ranges, shared, address)
-                    .await
-            };
+            let serving =
+                async move { accept::serve(listen(node_port).await, ranges, shared, address).await };
             entry.or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(serving)));
         }
         tokio::select! {
@@ -134,6 +136,17 @@ async fn run(client: Client, options: Options, proxy: &Arc<Proxy>, serving: &mut
                 proxy.resolver.forget_expired();
                 proxy.counts.retain(|service| proxy.endpoints.has(service));
             }
+        }
+    }
+}
+
+/// Listens on a node port, and reports that as a trouble for as long as it waits for it.
+async fn listen(port: u16) -> tokio::net::TcpListener {
+    let mut listening = std::pin::pin!(netproxy::listen::on(port, true, "ingress"));
+    loop {
+        match tokio::time::timeout(PORT_NOTED_EVERY, &mut listening).await {
+            Ok(listener) => return listener,
+            Err(_) => troubles::note(Trouble::IngressPort, port),
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::kernel::{Nft, Presence, settings};
 use crate::mode::ProxyMode;
 use crate::model::{Exposure, Family, Range, ServiceId};
 use crate::routes::NETWORKS;
+use crate::troubles::{self, Trouble};
 use crate::views::{Caches, NODES, Node};
 use crate::vip::Vip;
 
@@ -64,6 +65,7 @@ pub async fn announce(client: Client, name: String, own: IpAddr, mode: ProxyMode
         };
         let Err(error) = announcer.run(client.clone(), &mut exposed).await;
         tracing::warn!(%error, "cannot announce the addresses of load balancers, retrying");
+        troubles::note(Trouble::Announcement, &error);
         tokio::time::sleep(RETRY).await;
     }
 }

@@ -66,12 +66,12 @@ async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
             let Some(patch) = patch(service, outcome) else { continue };
             let position = write(&client, &key, &patch).await;
             (written, has_failed) = (written.max(position.unwrap_or(0)), has_failed || position.is_none());
-            if let (Err((reason, message)), Some(_)) = (outcome, position) {
+            if let Some((reason, message)) = position.and_then(|_| warning(service, outcome)) {
                 recorder.event(
                     Regarding::new(&SERVICES, &service.metadata),
                     Severity::Warning,
                     reason,
-                    message.clone(),
+                    message,
                 );
             }
         }
@@ -110,9 +110,7 @@ fn outcomes(
             .map(|endpoint| endpoint.node_name.clone())
             .collect()
     };
-    let pool = settings.all().first().map_or(Ok(Pool::default()), |settings| {
-        Pool::parse(settings.data.get("addresses").ok_or("the key addresses is missing")?)
-    });
+    let pool = settings.all().first().map_or(Ok(Pool::default()), |settings| pool_of(settings));
     match pool {
         Ok(pool) => plan::plan(
             services,
@@ -128,6 +126,28 @@ fn outcomes(
             pending.map(|service| (service.metadata.key(), Err(("InvalidPool", message.clone())))).collect()
         }
     }
+}
+
+/// Checks the ConfigMap kube-system/load-balancer.
+///
+/// # Errors
+/// Why its pool cannot be used.
+pub fn check_pool(settings: &Object) -> Result<(), String> {
+    pool_of(settings).map(drop)
+}
+
+fn pool_of(settings: &Object) -> Result<Pool, String> {
+    Pool::parse(settings.data.get("addresses").ok_or("the key addresses is missing")?)
+}
+
+/// The reason and the message of the event for an outcome that changes the status.
+fn warning(service: &Object, outcome: &Outcome) -> Option<(&'static str, String)> {
+    let Ok(addresses) = outcome else { return outcome.clone().err() };
+    let is_kept = |entry: &Value| addresses.iter().any(|(address, _)| entry["ip"] == address.to_string());
+    let mut entries = items(&service.status["loadBalancer"]["ingress"]).iter();
+    let lost = views::text(&entries.find(|entry| entry["ipMode"] == "VIP" && !is_kept(entry))?["ip"]);
+    let assigned = plan::message(addresses.iter().map(|(address, _)| *address));
+    Some(("AddressChanged", format!("this Service no longer has the address {lost} of the pool; {assigned}")))
 }
 
 /// Returns the patch for a status that does not show the outcome yet.

@@ -67,6 +67,11 @@ impl Routes {
         Self { resolvers, rewrites: custom.rewrites }
     }
 
+    /// Whether these are the resolvers of a domain.
+    pub(super) fn has(&self, servers: &[SocketAddr]) -> bool {
+        self.resolvers.iter().any(|(_, known)| known == servers)
+    }
+
     /// The resolvers of the longest domain that contains a name.
     pub fn of(&self, name: &Name) -> Option<Vec<SocketAddr>> {
         let containing = self.resolvers.iter().filter(|(domain, _)| domain.zone_of(name));
@@ -113,7 +118,7 @@ impl Forwarder {
 
 /// A query that came as a datagram is sent as one. Others are sent over TCP, because the client wants more than fits into a
 /// datagram; a datagram follows for servers that support nothing else.
-async fn exchange(server: SocketAddr, query: &[u8], datagram: bool) -> Option<Vec<u8>> {
+pub(super) async fn exchange(server: SocketAddr, query: &[u8], datagram: bool) -> Option<Vec<u8>> {
     if !datagram && let Ok(Ok(reply)) = tokio::time::timeout(REPLY_MAX, over_tcp(server, query)).await {
         return Some(reply);
     }

@@ -20,6 +20,7 @@ use super::clients::Clients;
 use super::counts::Counts;
 use super::forward::{Forwarder, PACKET_MAX, Routes};
 use super::message::{self, Outcome};
+use super::silence::Silence;
 use super::zone::Zone;
 use crate::shares::{Room, Turns};
 
@@ -43,6 +44,7 @@ pub struct Resolver {
     routes: RwLock<Routes>,
     cache: RwLock<Cache>,
     forwarder: Forwarder,
+    silence: Silence,
     forwarding: Room,
     /// The clients over TCP take turns at the zone, whose largest replies take milliseconds.
     answering: Turns,
@@ -85,6 +87,7 @@ impl Resolver {
             routes: RwLock::default(),
             cache: RwLock::default(),
             forwarder: Forwarder::default(),
+            silence: Silence::default(),
             forwarding: Room::new(usize::MAX, share_of_files(QUERIES_MAX, 4)),
             answering: Turns::new(1, 1),
             counts: Arc::default(),
@@ -98,6 +101,9 @@ impl Resolver {
 
     /// Sets the resolvers of domains, which precede the upstreams.
     pub(super) fn route(&self, routes: Routes) {
+        let upstreams = self.upstreams.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let has_root = routes.of(&Name::root()).is_some();
+        self.silence.retain(|servers| routes.has(servers) || (!has_root && servers == upstreams));
         *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
         *self.cache.write().unwrap_or_else(PoisonError::into_inner) = Cache::default();
     }
@@ -117,6 +123,11 @@ impl Resolver {
     /// Replaces the servers to which queries are forwarded.
     pub fn forward_to(&self, upstreams: Vec<SocketAddr>) {
         *self.upstreams.write().unwrap_or_else(PoisonError::into_inner) = upstreams;
+    }
+
+    /// Reports nameservers that do not respond, for as long as it is polled.
+    pub(crate) async fn watch_nameservers(&self) {
+        self.silence.watch().await;
     }
 
     /// A query that causes a panic gets no reply.
@@ -198,6 +209,11 @@ impl Resolver {
         }
     }
 
+    fn resolvers_of(&self, name: &Name) -> Vec<SocketAddr> {
+        let routed = self.routes.read().unwrap_or_else(PoisonError::into_inner).of(name);
+        routed.unwrap_or_else(|| self.upstreams.read().unwrap_or_else(PoisonError::into_inner).clone())
+    }
+
     async fn forward(
         &self,
         client: IpAddr,
@@ -212,10 +228,7 @@ impl Resolver {
         }
         let hold = self.forwarding.enter(client, None);
         hold.take_slot();
-        let routed =
-            self.routes.read().unwrap_or_else(PoisonError::into_inner).of(&query.queries.first()?.name);
-        let servers =
-            routed.unwrap_or_else(|| self.upstreams.read().unwrap_or_else(PoisonError::into_inner).clone());
+        let servers = self.resolvers_of(&query.queries.first()?.name);
         let asking = async {
             self.counts.misses.fetch_add(1, Relaxed);
             Box::pin(self.forwarder.ask(&servers, encoded, datagram)).await
@@ -224,6 +237,10 @@ impl Resolver {
             self.counts.rejects.fetch_add(1, Relaxed);
             return None;
         };
+        // The settings may have changed while the query waited.
+        if self.resolvers_of(&query.queries.first()?.name) == servers {
+            self.silence.note(&servers, reply.is_some());
+        }
         let reply = reply?;
         let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
         cache.put(client, query, &reply);

@@ -37,6 +37,7 @@ pub fn enforce(client: Client, node: String, families: Vec<Family>) -> (Gate, Bo
         loop {
             if let Some(Err(error)) = attempts.run("", enforcer.run()).await {
                 tracing::warn!(%error, "failed to apply NetworkPolicies, retrying");
+                crate::troubles::note(crate::troubles::Trouble::PolicyRules, &error);
                 tokio::time::sleep(RETRY).await;
             }
         }

@@ -80,6 +80,11 @@ impl Backlog {
         self.waiting.contains_key(id)
     }
 
+    /// One of the Services whose rules the kernel rejects.
+    pub(super) fn first_rejected(&self) -> Option<&ServiceId> {
+        self.rejected.keys().next()
+    }
+
     /// When [`Backlog::next`] has work.
     pub(super) fn due(&self, now: Instant) -> Option<Instant> {
         match self.trials.is_empty() && self.queued.is_empty() {

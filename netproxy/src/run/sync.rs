@@ -22,6 +22,7 @@ use crate::kernel::{self, Presence};
 use crate::metrics::Metrics;
 use crate::model::{Family, Frontend, ServiceId};
 use crate::plane::Plane;
+use crate::troubles::{self, Trouble};
 use crate::watches::Changes;
 
 /// How long changes are collected before they are applied together: long enough for the burst of a rollout, and short
@@ -79,6 +80,8 @@ impl<P: Plane> Proxy<P> {
     pub(super) async fn follow(mut self, mut watched: Changes) {
         let mut table = Presence::of(TABLE, self.family);
         loop {
+            let rejected = self.backlog.first_rejected().map(|id| format!("{}/{}", id.namespace, id.name));
+            troubles::set(Trouble::RejectedService, rejected);
             let due = self.backlog.due(Instant::now());
             let result = tokio::select! {
                 is_open = watched.apply_next(&mut self.inputs) => {
@@ -115,6 +118,7 @@ impl<P: Plane> Proxy<P> {
         let mut rejections = 0;
         loop {
             tracing::warn!(%error, "failed to apply service rules, retrying");
+            troubles::note(Trouble::ServiceRules, &error);
             let was_applied = std::mem::take(&mut self.is_applied);
             self.metrics.failed();
             let fault = self.plane.probe().await.err().map(|error| Fault::of_probe(&error));

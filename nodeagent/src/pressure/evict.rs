@@ -70,6 +70,7 @@ impl Evictor<'_> {
     async fn collect_by_threshold(&mut self) {
         let disk = self.shared.runtime.image_disk().await.ok().flatten();
         self.images_dir = disk.and_then(|disk| Some(disk.fs_id?.mountpoint.into()));
+        self.images_dir.iter().for_each(|dir| self.shared.options.metrics.set_images_dir(dir));
         let (settings, disk) = (
             &self.shared.options.kubelet,
             self.images_dir.as_deref().and_then(file_system).unwrap_or_default(),

@@ -105,6 +105,17 @@ shows '*no valid backend' shop https://shop.example:8443
 kubectl create configmap authority --from-file ca.crt=crt >/dev/null
 shows 'Accepted ResolvedRefs' field backendtlspolicy/web '..reason'
 
+# A Gateway whose class is deleted loses its addresses, and its route its parent.
+remove gatewayclass kontiki
+shows 'NoLongerServed NoLongerServed ' field gateway/main '.status.conditions[*].reason} {.status.addresses'
+shows '' reasons
+shows '*NoLongerServed*Gateway/main*GatewayClass kontiki does not exist*' kubectl events --for gateway/main
+shows '*NoLongerServed*HTTPRoute/shop*' kubectl -n team events
+apply $group/v1 GatewayClass kontiki 'spec: {controllerName: kontiki.local/ingress}'
+shows 'True True 1' field gateway/main '.status.conditions[*].status} {..attachedRoutes'
+kubectl create ingress last --rule 'last.example/*=web:80' >/dev/null
+shows '172.30.0.*' field ingress/last '.status.loadBalancer.ingress[*].ip'
+
 # The server waits ten seconds for a request that does not end. `stop` gave up at the same moment.
 exec {body}> >(kubectl create --raw /api/v1/namespaces/default/configmaps -f - -v=8 >slow.log 2>&1)
 echo '{' >&"$body"
@@ -113,3 +124,7 @@ shows '*POST*' cat slow.log
 exec {body}>&-
 "$KONTIKI" local start "${FOLDER##*/}" --disable ingress >/dev/null
 shows 'No resources*' kubectl -n kontiki-ingress get services,ingressclasses
+shows '' field ingress/last .status.loadBalancer.ingress
+shows '' reasons
+shows '*gateway default/main is no longer served*--disable ingress*' status
+shows '*ingress default/last is no longer served*--disable ingress*' status

@@ -44,7 +44,9 @@ fn refusal(gateway: &Object) -> Option<Problem> {
 
 pub fn gateway(context: &PlanContext<'_>, gateway: &Object) -> Plan {
     if !attach::is_ours(context, gateway) {
-        return Plan::default();
+        let class = text(&gateway.spec["gatewayClassName"]);
+        let why = format!("its GatewayClass {class:.253} does not exist or belongs to another controller");
+        return Plan { disowned: Some(why), ..Plan::default() };
     }
     let (refusal, counts) = (refusal(gateway), attached(context, gateway));
     let mut built = (CompiledConfig::of(gateway), Budget::default());

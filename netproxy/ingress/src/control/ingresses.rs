@@ -37,13 +37,33 @@ fn class_of(ingress: &Object) -> Option<&str> {
     ingress.spec["ingressClassName"].as_str().or(annotated)
 }
 
-/// An Ingress without a class is ours while the cluster has no other controller.
 fn is_ours(context: &PlanContext<'_>, ingress: &Object) -> bool {
-    match class_of(ingress) {
-        Some(name) => context
-            .get(Kind::IngressClass, &Key::new("", name))
-            .is_some_and(|class| class.spec["controller"] == CONTROLLER),
-        None => context.all(Kind::IngressClass).iter().all(|class| class.spec["controller"] == CONTROLLER),
+    disowned(context, ingress).is_none()
+}
+
+fn disowned(context: &PlanContext<'_>, ingress: &Object) -> Option<String> {
+    let classes = match class_of(ingress) {
+        Some(name) => Vec::from_iter(context.get(Kind::IngressClass, &Key::new("", name))),
+        None => context.all(Kind::IngressClass),
+    };
+    foreign_because(ingress, classes.iter().map(|class| &***class))
+}
+
+/// Why Kontiki leaves an Ingress to other controllers. One without a class is ours while the cluster has no other controller.
+pub fn foreign_because<'a>(
+    ingress: &Object,
+    mut classes: impl Iterator<Item = &'a Object>,
+) -> Option<String> {
+    let is_foreign = |class: &&Object| class.spec["controller"] != CONTROLLER;
+    let Some(name) = class_of(ingress) else {
+        let other = classes.filter(is_foreign).map(|class| &class.metadata.name).min()?;
+        return Some(format!("it has no class, and the IngressClass {other} belongs to another controller"));
+    };
+    match classes.find(|class| class.metadata.name == name) {
+        None => Some(format!("its IngressClass {name:.253} does not exist")),
+        Some(class) => {
+            is_foreign(&class).then(|| format!("its IngressClass {name} belongs to another controller"))
+        }
     }
 }
 
@@ -63,8 +83,12 @@ pub fn entrance(context: &PlanContext<'_>) -> Plan {
 }
 
 pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
-    if !is_ours(context, ingress) {
-        return Plan { warnings: Vec::from_iter(missing_class(context, ingress)), ..Plan::default() };
+    if let disowned @ Some(_) = disowned(context, ingress) {
+        return Plan {
+            warnings: Vec::from_iter(missing_class(context, ingress)),
+            disowned,
+            ..Plan::default()
+        };
     }
     let restrictions = restrictions_of_traefik(ingress);
     if !restrictions.is_empty() && !settings::applies_annotations(context) && has_added_traefik(context) {
@@ -72,8 +96,9 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &Object) -> Plan {
             "this Ingress is not served, because it may rely on {} for its protection and Kontiki is not Traefik; remove the annotation, or install Traefik",
             restrictions.join(" and ")
         );
+        let disowned = Some("it may rely on Traefik for its protection".to_owned());
         let status = json!({"loadBalancer": {"ingress": []}});
-        return Plan { status, warnings: vec![("UnsupportedAnnotation", why)], ..Plan::default() };
+        return Plan { status, warnings: vec![("UnsupportedAnnotation", why)], disowned, ..Plan::default() };
     }
     let mut compiler = Compiler::new(context, ingress);
     let config = compiler.config().and_then(|config| shares::admitted(context, config));

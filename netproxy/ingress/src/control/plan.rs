@@ -31,6 +31,8 @@ pub struct Plan {
     /// The fields of its status that this controller sets.
     pub status: Value,
     pub warnings: Vec<Problem>,
+    /// Why an Ingress or a Gateway is not served. What its status has from an earlier plan is then withdrawn.
+    pub disowned: Option<String>,
 }
 
 /// A reason and a message.

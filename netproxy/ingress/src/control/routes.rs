@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use super::budget::{self, Budget};
 use super::context::{Kind, PlanContext, target};
 use super::plan::{self, Plan, Problem};
+use super::withdrawal::NO_LONGER_SERVED;
 use super::{attach, backend_tls, shares};
 use crate::config::{Backend, CompiledConfig, Cors, Fraction, Match, Pair, PathKind, Route, Rule};
 
@@ -54,7 +55,10 @@ pub fn route(context: &PlanContext<'_>, kind: Kind, route: &Object) -> Plan {
     let refusal = config.as_ref().err().map(|(_, why)| ("UnsupportedValue", why.clone()));
     let status =
         plan::status_by_parent(context, route, ["parents", "parentRef"], parents, [refusal, unresolved]);
-    Plan { config: config.ok().filter(|config| config.matches() > 0), status, ..Plan::default() }
+    let config = config.ok().filter(|config| config.matches() > 0);
+    let why = "Kontiki no longer serves this route, because no Gateway of its classes accepts it";
+    let warning = (config.is_none() && context.stored.is_some()).then(|| (NO_LONGER_SERVED, why.to_owned()));
+    Plan { config, status, warnings: Vec::from_iter(warning), ..Plan::default() }
 }
 
 fn backend(context: &PlanContext<'_>, from: (Kind, &Object), reference: &Value) -> Result<Backend, Problem> {

@@ -1,0 +1,135 @@
+//! Takes back the status of objects that Kontiki has stopped serving, so that none keeps addresses at which nothing answers.
+//!
+//! The managed fields show which controller has written the addresses. Those of another controller are never removed.
+
+use jiff::Timestamp;
+use json_tree::{Value, json};
+use netproxy::views::{self, items, text};
+use runtime::{Client, Metadata, PatchKind, Recorder, Regarding, Severity, failure};
+
+use super::attach::ROUTES;
+use super::context::Kind;
+use super::plan::CONTROLLER;
+
+/// The annotation of an Ingress with the time at which Kontiki stopped serving it. It stays until the Ingress is served again.
+pub const NOT_SERVED_SINCE: &str = "kontiki.local/not-served-since";
+/// The reason of the event, and of the condition Programmed of a Gateway.
+pub const NO_LONGER_SERVED: &str = "NoLongerServed";
+/// The user agent of the controller's client, and therefore the manager of the status that it writes.
+pub const STATUS_MANAGER: &str = "kontiki-network";
+
+/// Why an object is not served, and whether it has compiled rules.
+#[derive(Clone, Copy)]
+pub struct Cause<'a> {
+    pub why: &'a str,
+    pub was_compiled: bool,
+}
+
+/// Withdraws the status of one object as the API returns it, and records an event if that changes it.
+pub async fn withdraw(
+    (client, recorder): (&Client, &Recorder),
+    kind: Kind,
+    object: &Value,
+    cause: Cause<'_>,
+) -> Result<(), kube::Error> {
+    let Some(mut patch) = patch(kind, object, cause, Timestamp::now()) else { return Ok(()) };
+    let [namespace, name, uid] =
+        ["namespace", "name", "uid"].map(|field| text(&object["metadata"][field]).to_owned());
+    let (metadata, resource) = (Metadata { namespace, name, uid, ..Metadata::default() }, kind.resource());
+    patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
+    client
+        .patch(&resource, (&metadata.namespace, &metadata.name, "status"), PatchKind::Merge, &patch)
+        .await?;
+    let message = format!("Kontiki no longer serves this {}, because {}", resource.kind, cause.why);
+    recorder.event(Regarding::new(&resource, &metadata), Severity::Warning, NO_LONGER_SERVED, message);
+    Ok(())
+}
+
+/// Withdraws the status of all objects, in a cluster whose controller is switched off. One failure does not stop the others.
+pub async fn withdraw_all(client: &Client, recorder: &Recorder) -> Result<(), kube::Error> {
+    let (cause, mut result) =
+        (Cause { why: "the servers run with --disable ingress", was_compiled: false }, Ok(()));
+    for kind in [Kind::Ingress, Kind::Gateway].into_iter().chain(ROUTES) {
+        let objects = match client.list::<Value>(&kind.resource(), "", &[]).await {
+            Err(error) if failure::is_not_found(&error) => continue,
+            listed => listed?.items,
+        };
+        for object in &objects {
+            result = result.and(withdraw((client, recorder), kind, object, cause).await);
+        }
+    }
+    result
+}
+
+fn patch(kind: Kind, object: &Value, cause: Cause<'_>, now: Timestamp) -> Option<Value> {
+    let status = &object["status"];
+    match kind {
+        Kind::Ingress => {
+            let path = ["f:status", "f:loadBalancer", "f:ingress"];
+            is_due(object, &status["loadBalancer"]["ingress"], &path, cause).then(|| {
+                let annotations = json!({NOT_SERVED_SINCE: format!("{now:.0}")});
+                json!({"metadata": {"annotations": annotations}, "status": {"loadBalancer": {"ingress": null}}})
+            })
+        }
+        Kind::Gateway => is_due(object, &status["addresses"], &["f:status", "f:addresses"], cause).then(|| {
+            let conditions = ["Accepted", "Programmed"].map(|kind| {
+                let mut condition = views::condition(&Value::Null, kind, (false, NO_LONGER_SERVED, cause.why), now);
+                condition["observedGeneration"] = object["metadata"]["generation"].clone();
+                condition
+            });
+            json!({"metadata": {}, "status": {"addresses": null, "listeners": null, "conditions": conditions}})
+        }),
+        _ => {
+            let parents = items(&status["parents"]);
+            let others = Vec::from_iter(parents.iter().filter(|parent| parent["controllerName"] != CONTROLLER));
+            (others.len() < parents.len()).then(|| json!({"metadata": {}, "status": {"parents": others}}))
+        }
+    }
+}
+
+/// Whether the object shows that Kontiki serves it. `path` leads to its `addresses` in the managed fields.
+fn is_due(object: &Value, addresses: &Value, path: &[&str], cause: Cause<'_>) -> bool {
+    let owns =
+        |entry: &&Value| path.iter().fold(&entry["fieldsV1"], |fields, name| &fields[*name]).is_object();
+    let owners = Vec::from_iter(items(&object["metadata"]["managedFields"]).iter().filter(owns));
+    if items(addresses).is_empty() || owners.is_empty() {
+        return cause.was_compiled;
+    }
+    // A restore may have written the addresses that the controller would have written.
+    let is_restore = |manager: &str| cause.was_compiled && manager.starts_with("kontiki");
+    owners
+        .iter()
+        .map(|owner| text(&owner["manager"]))
+        .all(|manager| manager == STATUS_MANAGER || is_restore(manager))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_addresses_that_kontiki_has_written_are_removed() {
+        // The managers of the addresses, whether there are any, whether the object has compiled rules, and the result.
+        for (managers, has_address, was_compiled, expected) in [
+            (&[STATUS_MANAGER][..], true, true, true),
+            (&[STATUS_MANAGER], true, false, true),
+            (&["nginx"], true, true, false),
+            (&[STATUS_MANAGER, "nginx"], true, true, false),
+            (&[], true, true, true),
+            (&[], true, false, false),
+            (&[], false, true, true),
+            (&[STATUS_MANAGER], false, false, false),
+        ] {
+            let fields = json!({"f:status": {"f:addresses": {}, "f:loadBalancer": {"f:ingress": {}}}});
+            let entries =
+                Vec::from_iter(managers.iter().map(|name| json!({"manager": name, "fieldsV1": fields})));
+            let addresses = Vec::from_iter(has_address.then(|| json!({"ip": "192.0.2.1"})));
+            let status = json!({"addresses": addresses, "loadBalancer": {"ingress": addresses}});
+            let object = json!({"metadata": {"managedFields": entries}, "status": status});
+            for kind in [Kind::Ingress, Kind::Gateway] {
+                let patch = patch(kind, &object, Cause { why: "", was_compiled }, Timestamp::UNIX_EPOCH);
+                assert_eq!(patch.is_some(), expected, "{kind:?} {was_compiled} {object}");
+            }
+        }
+    }
+}
