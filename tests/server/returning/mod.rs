@@ -1,0 +1,30 @@
+//! The rules for objects that come back, each with restore, undelete and revert. `run` in this folder has the histories.
+
+use anyhow::Result;
+
+use crate::histories::play;
+
+#[test]
+fn a_custom_object_comes_back_in_a_version_that_is_stored_now() -> Result<()> {
+    play("returning", &["versions"])
+}
+
+#[test]
+fn finished_work_is_not_repeated_without_a_warning() -> Result<()> {
+    play("returning", &["runs"])
+}
+
+#[test]
+fn a_revoked_token_stays_revoked() -> Result<()> {
+    play("returning", &["tokens"])
+}
+
+#[test]
+fn the_events_of_an_outage_stay() -> Result<()> {
+    play("returning", &["events"])
+}
+
+#[test]
+fn a_broken_workload_runs_again_or_the_report_names_the_next_step() -> Result<()> {
+    play("returning", &["workloads"])
+}
