@@ -39,6 +39,7 @@ mod replica;
 mod seams;
 mod space;
 mod store;
+mod summaries;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -50,7 +51,7 @@ mod watcher;
 pub use alarm::Failed;
 pub use error::{OpenError, ProposeError, ReadError, WatchEnd};
 pub use housekeeping::Limits;
-pub use inspection::inspect;
+pub use inspection::{inspect, inspect_running};
 pub use log::Damage;
 pub use member_id::MemberId;
 pub use mvcc::{
@@ -63,6 +64,7 @@ pub use replica::{
 };
 pub use seams::{Clock, HashSeed, Random, Seams};
 pub use space::{FREE_BYTES_MIN, RESERVE_BYTES, Shortage, make_room_to_start};
-pub use store::{Options, Store};
+pub use store::{Epoch, Options, Rewind, Rewound, Store};
+pub use summaries::Summaries;
 pub use volume::Volume;
 pub use watcher::Watcher;

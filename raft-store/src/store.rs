@@ -1,5 +1,7 @@
 //! The public interface of the store.
 
+mod epochs;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +26,7 @@ use crate::machine::Shared;
 use crate::maintenance::{Maintenance, watch_space};
 use crate::member_id::MemberId;
 use crate::past::{self, Past};
-use crate::proposal::{TRANSACTION_BYTES_MAX, proposal_id, transaction_cost};
+use crate::proposal::proposal_id;
 use crate::replica::backup::Frozen;
 use crate::replica::transport::{PeerReply, PeerRequest, Peering, Refused, SnapshotReceiver};
 use crate::replica::{
@@ -35,6 +37,8 @@ use crate::space::{Shortage, Space};
 use crate::thread::StoreThread;
 use crate::vitals::{Progress, Vitals};
 use crate::watcher::Watcher;
+
+pub use epochs::{Epoch, Rewind, Rewound};
 
 /// The configuration of a store.
 #[derive(Debug, Clone)]
@@ -96,6 +100,8 @@ struct Inner {
     space: Option<Arc<Space>>,
     past: Arc<Past>,
     identity: Option<Arc<str>>,
+    epochs: epochs::Epochs,
+    summaries: crate::Summaries,
     /// `None` for a store that runs in the runtime of its caller.
     _thread: Option<StoreThread>,
 }
@@ -193,6 +199,8 @@ impl Store {
                     space,
                     past,
                     identity,
+                    epochs: epochs::Epochs::default(),
+                    summaries: crate::Summaries::default(),
                     _thread: thread,
                 }),
             })
@@ -250,6 +258,11 @@ impl Store {
         self.inner.replica.vitals()
     }
 
+    /// The requests of other members for what this one reports about its own health.
+    pub fn summaries(&self) -> &crate::Summaries {
+        &self.inner.summaries
+    }
+
     /// The positions of this member in the log.
     pub fn progress(&self) -> Progress {
         self.inner.replica.progress()
@@ -267,16 +280,12 @@ impl Store {
 
     /// Proposes a transaction and waits for its outcome. Dropping the future does not withdraw a submitted proposal.
     pub async fn propose(&self, transaction: Transaction) -> Result<Outcome, ProposeError> {
-        let bytes = transaction_cost(&transaction);
-        if bytes > TRANSACTION_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes, bytes_max: TRANSACTION_BYTES_MAX });
-        }
-        self.submit(CommandBody::Transact(transaction), bytes).await
+        self.propose_in(None, transaction).await
     }
 
     /// Removes history at or below a revision. Housekeeping does this automatically, as the limits require.
     pub async fn compact(&self, at: Revision) -> Result<(), ProposeError> {
-        self.submit(CommandBody::Compact(at), 0).await.map(drop)
+        self.submit_in(None, CommandBody::Compact(at), 0).await.map(drop)
     }
 
     /// The feature level that the cluster uses, as far as this member has applied the log.
@@ -309,7 +318,7 @@ impl Store {
             let (membership, members) = self.inner.replica.member_levels().await;
             members.iter().try_for_each(|member| member.check(FEATURE_LEVEL_MAX))?;
             let body = CommandBody::RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership };
-            match self.submit(body, 0).await? {
+            match self.submit_in(None, body, 0).await? {
                 Outcome::Applied { .. } => {
                     tracing::info!(level = FEATURE_LEVEL_MAX, "feature level raised");
                     Ok(FEATURE_LEVEL_MAX)
@@ -319,9 +328,17 @@ impl Store {
         })
     }
 
-    async fn submit(&self, body: CommandBody, bytes: usize) -> Result<Outcome, ProposeError> {
+    async fn submit_in(
+        &self,
+        epoch: Option<Epoch>,
+        body: CommandBody,
+        bytes: usize,
+    ) -> Result<Outcome, ProposeError> {
         let submitter = self.inner.replica.submitter();
         let room = submitter.room(bytes).await?;
+        if let Some(refused) = self.inner.epochs.refusal(epoch) {
+            return Ok(refused);
+        }
         let proposal = proposal_id(&self.inner.seams);
         let mut outcome = self.inner.shared.expect_outcome(proposal);
         let written = submitter.submit(Command::new(proposal, body), room);
@@ -356,6 +373,12 @@ impl Store {
     pub async fn answer(&self, request: PeerRequest) -> Result<PeerReply, Refused> {
         if self.inner.stopped.load(Ordering::Acquire) {
             return Err(Refused::Stopped);
+        }
+        if let PeerRequest::Summary(wanted) = &request {
+            self.inner.replica.check_addressee(&request)?;
+            return Ok(PeerReply::Summary(
+                self.summaries().answer(wanted, self.inner.seams.clock.now()).await,
+            ));
         }
         let PeerRequest::History(wanted) = &request else { return self.inner.replica.answer(request).await };
         self.inner.replica.check_addressee(&request)?;

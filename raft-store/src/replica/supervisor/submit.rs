@@ -65,6 +65,11 @@ impl Submitter {
         self.room.clone().acquire_many_owned(units).await.map_err(|_| ProposeError::Stopped)
     }
 
+    /// Waits until the engine has answered all proposals that have their room.
+    pub(crate) async fn drained(&self) -> Result<(), ProposeError> {
+        self.room(IN_FLIGHT_UNITS_MAX * UNIT_BYTES).await.map(drop)
+    }
+
     /// Queues a command. It is written even if the receiver is dropped.
     pub(crate) fn submit(&self, command: Command, room: OwnedSemaphorePermit) -> WriteReceiver {
         let (answer, written) = oneshot::channel();
