@@ -9,6 +9,7 @@
 //! Upstream: `cmd/kube-controller-manager/app`.
 
 pub mod scheduler;
+pub mod simulator;
 
 mod aggregation;
 mod attachments;
@@ -205,6 +206,8 @@ pub struct Options {
     pub term: Option<u64>,
     /// Whether the caller holds the Lease after an election. Otherwise the controllers renew it.
     pub is_elected: bool,
+    /// The nodes up to this position in the history of the server have had their event of registration.
+    pub registered_until: u64,
     /// The pods that other parts of this process have decoded.
     pub pods: DecodedPods,
 }
@@ -223,6 +226,7 @@ impl Options {
             metrics: Metrics::default(),
             term: None,
             is_elected: false,
+            registered_until: 0,
             pods: DecodedPods::default(),
         }
     }
@@ -376,7 +380,7 @@ fn start_nodes(
     let ipam = wanted(Controller::NodeIpam)
         .then(|| node::start_ipam(starter, (pods, nodes), &options.cluster_cidrs, has_lifecycle));
     if has_lifecycle {
-        node::start_lifecycle(starter, (pods, nodes), options.node_grace, ipam);
+        node::start_lifecycle(starter, (pods, nodes), options, ipam);
     }
     if wanted(Controller::PodGc) {
         node::start_pod_gc(starter, pods, nodes);

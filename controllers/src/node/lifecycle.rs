@@ -26,7 +26,7 @@ use crate::uptime::Uptime;
 use crate::views::node::Taint;
 use crate::views::pod::on_node;
 use crate::views::{Lease, Node, Pod};
-use crate::{Metrics, Starter, resources};
+use crate::{Metrics, Options, Starter, resources};
 
 /// Time for which the other nodes must permit an eviction before it begins, so that nodes which fail or return
 /// together are judged together. Upstream judges all nodes every five seconds.
@@ -90,6 +90,7 @@ struct Lifecycle {
     /// Time without a report after which a node is not ready.
     grace: SignedDuration,
     startup_grace: SignedDuration,
+    registered_until: u64,
     uptime: Uptime,
     metrics: Metrics,
 }
@@ -97,7 +98,7 @@ struct Lifecycle {
 pub(crate) fn start(
     starter: &mut Starter<'_>,
     (pods, nodes): (&Cache<Pod>, &Cache<Node>),
-    grace: SignedDuration,
+    options: &Options,
     ipam: Option<Arc<Ipam>>,
 ) {
     let queue = Queue::with_retry_max(RETRY_MAX);
@@ -145,7 +146,8 @@ pub(crate) fn start(
         turns: Mutex::default(),
         zones,
         ipam,
-        grace,
+        grace: options.node_grace,
+        registered_until: options.registered_until,
         startup_grace: starter.settings.node_startup_grace,
         metrics: starter.metrics.clone(),
         uptime: starter.uptime.clone(),
@@ -179,8 +181,10 @@ impl Reconcile for Lifecycle {
             return Ok(Next::Change);
         };
         if !self.lock().contains_key(&key.name) {
-            let text = format!("Node {0} event: Registered Node {0} in Controller", key.name);
-            self.node_event(&node, "RegisteredNode", text);
+            if !(1..=self.registered_until).contains(&node.metadata.position()) {
+                let text = format!("Node {0} event: Registered Node {0} in Controller", key.name);
+                self.node_event(&node, "RegisteredNode", text);
+            }
             self.metrics.count(&metrics::NODE_EVICTIONS, &[&zones::zone(&node)], 0);
         }
         let report = self.report(&node, now);

@@ -1,0 +1,94 @@
+//! Renews the Leases of the simulated nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use json_tree::json;
+use runtime::{Cache, Client, Key, Next, PatchKind, Queue, Reconcile, Source, failure};
+use tokio::time::Instant;
+use values::time;
+
+use super::WORKERS;
+use super::views::{Node, is_simulated};
+use crate::views::Lease;
+use crate::{NODE_GRACE, Starter, resources};
+
+pub(super) const NAMESPACE: &str = "kube-node-lease";
+/// Half of the time after which a silent node is not ready. The renewals are all the work of idle nodes.
+const RENEW_EVERY: Duration = Duration::from_secs(20);
+/// The Leases that are overdue at a start are renewed within this number of seconds, so that a reset is not followed by a write
+/// for each node.
+const SPREAD_SECONDS: u64 = 15;
+
+struct Renewer {
+    client: Client,
+    nodes: Cache<Node>,
+    leases: Cache<Lease>,
+    began: Instant,
+}
+
+pub(super) fn start(starter: &mut Starter<'_>, nodes: &Cache<Node>) {
+    let (queue, leases) = (Queue::with_retry_max(Duration::from_secs(5)), Cache::<Lease>::new());
+    let due = queue.clone();
+    nodes.on_change(move |change| {
+        if let Some(node) = change.new.filter(|node| is_simulated(node)) {
+            due.add(node.metadata.key());
+        }
+    });
+    let due = queue.clone();
+    leases.on_change(move |change| {
+        if change.new.is_none() {
+            due.add(Key::new("", change.latest().metadata.name.as_str()));
+        }
+    });
+    starter.follow(&leases, Source::all(&resources::LEASES).namespace(NAMESPACE));
+    let ready = vec![nodes.synced(), leases.synced()];
+    let renewer =
+        Renewer { client: starter.reader.clone(), nodes: nodes.clone(), leases, began: Instant::now() };
+    starter.work(Arc::new(renewer), queue, WORKERS, ready);
+}
+
+impl Reconcile for Renewer {
+    fn name(&self) -> &'static str {
+        "simulated-leases"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let Some(node) = self.nodes.get(key).filter(|node| is_simulated(node)) else {
+            return Ok(Next::Change);
+        };
+        let (name, now) = (key.name.as_str(), runtime::clock::now());
+        let stored = self.leases.get(&Key::new(NAMESPACE, name));
+        if let Some(lease) = &stored {
+            let age = lease
+                .spec
+                .renew_time
+                .and_then(|renewed| Duration::try_from(now.duration_since(renewed)).ok());
+            let turn = Duration::from_secs(2 + name.bytes().map(u64::from).sum::<u64>() % SPREAD_SECONDS);
+            let left = RENEW_EVERY.saturating_sub(age.unwrap_or(RENEW_EVERY));
+            let left = left.max(turn.saturating_sub(self.began.elapsed()));
+            if !left.is_zero() {
+                return Ok(Next::After(left));
+            }
+        }
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.metadata.uid});
+        let lease = json!({
+            "apiVersion": "coordination.k8s.io/v1",
+            "kind": "Lease",
+            "metadata": {"name": name, "ownerReferences": [owner]},
+            "spec": {
+                "holderIdentity": name, "leaseDurationSeconds": NODE_GRACE.as_secs(), "renewTime": time::format_micro(now),
+            },
+        });
+        let written = match stored {
+            Some(_) => {
+                self.client.patch(&resources::LEASES, (NAMESPACE, name, ""), PatchKind::Merge, &lease).await
+            }
+            None => self.client.create(&resources::LEASES, (NAMESPACE, "", ""), &lease).await,
+        };
+        match written {
+            Err(error) if !failure::is_already_exists(&error) => Err(error),
+            _ => Ok(Next::After(RENEW_EVERY)),
+        }
+    }
+}

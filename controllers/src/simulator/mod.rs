@@ -1,0 +1,51 @@
+//! Simulates nodes for `kontiki dev`: it does the writes of their agents and of a provisioner, and runs no container.
+//!
+//! It acts for every Node with the label [`LABEL`](api_objects::simulated::LABEL), and for no other. It is a client of the API
+//! like the controllers, and keeps no state that it cannot read again.
+//!
+//! Upstream: `sigs.k8s.io/kwok/pkg/kwok/controllers`.
+
+mod addresses;
+mod leases;
+mod node;
+mod pod;
+mod population;
+mod views;
+mod volumes;
+
+use futures::future::BoxFuture;
+use runtime::{Cache, Client, Source};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+pub use self::population::{NODES_MAX, populate};
+use crate::{Metrics, Settings, Starter, resources, uptime};
+
+/// The user agent that the client of the simulator needs. As the field manager, it tells the simulator's writes from those of a
+/// test.
+pub const USER_AGENT: &str = "kontiki-simulator";
+/// Annotation of a pod or a node: how it behaves.
+const BEHAVIOUR: &str = "kontiki.local/simulate";
+/// Number of writes at the same time for each kind. They share the syncs of the log.
+const WORKERS: usize = 16;
+
+/// Runs the simulated nodes until cancelled. Must be called inside a tokio runtime: the tasks start at the call.
+pub fn run(client: kube::Client, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+    let client = Client::new(client);
+    let mut starter = Starter {
+        reader: client.clone(),
+        client_for: Box::new(move |_: &str| client.clone()),
+        cancel,
+        tasks: JoinSet::new(),
+        metrics: Metrics::default(),
+        settings: Settings::default(),
+        uptime: uptime::Uptime::new(),
+    };
+    let nodes = Cache::new();
+    node::start(&mut starter, &nodes);
+    leases::start(&mut starter, &nodes);
+    pod::start(&mut starter, &nodes);
+    volumes::start(&mut starter);
+    starter.follow(&nodes, Source::all(&resources::NODES));
+    crate::wait(starter.tasks)
+}

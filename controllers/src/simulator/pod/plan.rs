@@ -1,0 +1,190 @@
+//! Decides the next step of a pod on a simulated node, from the pod and its annotation.
+//!
+//! Upstream: `pkg/kubelet/status`.
+
+use api_objects::tree::{at, int_at, list_at, same, str_at};
+use jiff::{SignedDuration, Timestamp};
+use json_tree::{Value, json};
+use values::time;
+
+use super::containers::{self, Course};
+use crate::simulator::BEHAVIOUR;
+use crate::simulator::views::Pod;
+
+/// The exit code of a container that SIGTERM has ended.
+const TERMINATED: i64 = 143;
+const BEHAVIOURS: &str =
+    "running, gated, unready, pending, crashing, failed, failed=CODE, succeeded and manual";
+
+pub(super) struct View<'a> {
+    pub(super) pod: &'a Pod,
+    /// The addresses of its node.
+    pub(super) host: &'a [String],
+    /// The addresses that it has or gets.
+    pub(super) addresses: Option<&'a [String]>,
+    /// Whether its node has been deleted.
+    pub(super) is_orphan: bool,
+    pub(super) now: Timestamp,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Step {
+    /// Nothing is to do before this time, or before a change.
+    Wait(Option<Timestamp>),
+    /// Merge these fields into the status.
+    Report(Value),
+    /// Delete the pod without a grace period.
+    Delete,
+}
+
+/// Whether a pod is about to start, and lacks addresses for that.
+pub(super) fn wants_addresses(pod: &Pod) -> bool {
+    is_simulated(pod)
+        && !pod.metadata.deleting()
+        && pod.addresses().is_empty()
+        && !matches!(course(pod), Course::Waiting(_))
+}
+
+pub(super) fn plan(view: &View<'_>) -> Step {
+    let pod = view.pod;
+    if pod.metadata.deleting() || view.is_orphan {
+        // The owner of a finalizer, such as a Job, waits for a final phase.
+        if !pod.is_terminal() && !pod.metadata.finalizers.is_empty() {
+            return Step::Report(status(view, &Course::Ended(TERMINATED)));
+        }
+        return if pod.is_removed { Step::Wait(None) } else { Step::Delete };
+    }
+    if !is_simulated(pod) {
+        return Step::Wait(None);
+    }
+    let deadline = deadline(pod);
+    if deadline.is_some_and(|deadline| deadline <= view.now) {
+        let mut status = status(view, &Course::Ended(TERMINATED));
+        status["reason"] = "DeadlineExceeded".into();
+        status["message"] = "Pod was active on the node longer than the specified deadline".into();
+        return Step::Report(status);
+    }
+    let course = match view.addresses {
+        None if wants_addresses(pod) => {
+            Course::Waiting("the node has no free address for the pod".to_owned())
+        }
+        _ => course(pod),
+    };
+    let status = status(view, &course);
+    let mut fields = status.as_object().into_iter().flatten();
+    let is_stored = fields.all(|(field, value)| same(Some(value), pod.status.get(field.as_str())));
+    if is_stored { Step::Wait(deadline) } else { Step::Report(status) }
+}
+
+/// Whether the simulator writes the status of a pod.
+fn is_simulated(pod: &Pod) -> bool {
+    !pod.is_terminal() && !pod.is_taken_over && behaviour(pod) != "manual"
+}
+
+fn behaviour(pod: &Pod) -> &str {
+    pod.metadata.annotations.get(BEHAVIOUR).map_or("", String::as_str)
+}
+
+fn course(pod: &Pod) -> Course {
+    let has_started = str_at(&pod.status, "phase") == "Running";
+    let is_of_job = pod.metadata.controller().is_some_and(|owner| owner.kind == "Job");
+    let held = |why: String| if has_started { Course::Unready } else { Course::Waiting(why) };
+    match behaviour(pod) {
+        "" if is_of_job && has_started => Course::Ended(0),
+        "" | "running" | "gated" => Course::Ready,
+        "unready" => Course::Unready,
+        "pending" => held(format!("the annotation {BEHAVIOUR} keeps the pod from starting")),
+        "crashing" => Course::Crashing,
+        "succeeded" => Course::Ended(0),
+        "failed" => Course::Ended(1),
+        other => match other.strip_prefix("failed=").and_then(|code| code.parse::<u8>().ok()) {
+            Some(code @ 1..) => Course::Ended(code.into()),
+            _ => held(format!(
+                "the annotation {BEHAVIOUR} has the unknown value {other:?}; there are {BEHAVIOURS}"
+            )),
+        },
+    }
+}
+
+fn deadline(pod: &Pod) -> Option<Timestamp> {
+    let started: Timestamp = str_at(&pod.status, "startTime").parse().ok()?;
+    started.checked_add(SignedDuration::from_secs(int_at(&pod.spec, "activeDeadlineSeconds")?)).ok()
+}
+
+/// The fields of the status that a node writes.
+fn status(view: &View<'_>, course: &Course) -> Value {
+    let (pod, now) = (view.pod, time::format(view.now));
+    let mut status = containers::statuses(pod, course, &now);
+    status["phase"] = match course {
+        Course::Waiting(_) => "Pending",
+        Course::Ready | Course::Unready | Course::Crashing => "Running",
+        Course::Ended(0) => "Succeeded",
+        Course::Ended(_) => "Failed",
+    }
+    .into();
+    status["startTime"] = at(&pod.status, "startTime").cloned().unwrap_or_else(|| now.as_str().into());
+    status["observedGeneration"] = json!(pod.metadata.generation);
+    for (field, addresses) in [("hostIP", view.host), ("podIP", view.addresses.unwrap_or_default())] {
+        if let Some(first) = addresses.first() {
+            status[field] = first.as_str().into();
+            status[format!("{field}s").as_str()] = addresses.iter().map(|ip| json!({"ip": ip})).collect();
+        }
+    }
+    if let Some(resources) = at(&pod.spec, "resources") {
+        status["resources"] = resources.clone();
+        status["allocatedResources"] = resources["requests"].clone();
+    }
+    status["conditions"] = conditions(pod, course, &status, &now).into_iter().collect();
+    status
+}
+
+/// All conditions. Those of other clients stay as they are.
+fn conditions(pod: &Pod, course: &Course, status: &Value, now: &str) -> Vec<Value> {
+    let mut all = list_at(&pod.status, "conditions").to_vec();
+    let gates: Vec<&str> =
+        list_at(&pod.spec, "readinessGates").iter().map(|gate| str_at(gate, "conditionType")).collect();
+    for gate in gates.iter().filter(|_| *course == Course::Ready && behaviour(pod) != "gated") {
+        if all.iter().all(|condition| condition["type"] != *gate) {
+            all.push(json!({"type": gate, "status": "True", "lastTransitionTime": now}));
+        }
+    }
+    let is_open = |gate: &&str| all.iter().any(|one| one["type"] == *gate && one["status"] == "True");
+    let is_ready =
+        list_at(status, "containerStatuses").iter().all(|one| one["ready"].as_bool() == Some(true));
+    let containers = match course {
+        Course::Ended(0) => Err("PodCompleted"),
+        Course::Ended(_) => Err("PodFailed"),
+        _ if is_ready => Ok(()),
+        _ => Err("ContainersNotReady"),
+    };
+    let ready =
+        containers.and(if gates.iter().all(is_open) { Ok(()) } else { Err("ReadinessGatesNotReady") });
+    let is_waiting = matches!(course, Course::Waiting(_));
+    let has_sandbox = !is_waiting && !matches!(course, Course::Ended(_));
+    let is_initialized = !is_waiting || list_at(&pod.spec, "initContainers").is_empty();
+    for (kind, verdict) in [
+        ("PodReadyToStartContainers", if has_sandbox { Ok(()) } else { Err("") }),
+        ("Initialized", if is_initialized { Ok(()) } else { Err("ContainersNotInitialized") }),
+        ("Ready", ready),
+        ("ContainersReady", containers),
+        ("PodScheduled", Ok(())),
+    ] {
+        let value = if verdict.is_ok() { "True" } else { "False" };
+        let mut new = json!({
+            "type": kind, "status": value, "lastTransitionTime": now, "observedGeneration": pod.metadata.generation,
+        });
+        if let Some(reason) = verdict.err().filter(|reason| !reason.is_empty()) {
+            new["reason"] = reason.into();
+        }
+        match all.iter_mut().find(|old| old["type"] == kind) {
+            Some(old) => {
+                if old["status"] == value {
+                    new["lastTransitionTime"] = old["lastTransitionTime"].take();
+                }
+                *old = new;
+            }
+            None => all.push(new),
+        }
+    }
+    all
+}

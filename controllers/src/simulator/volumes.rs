@@ -1,0 +1,138 @@
+//! Provides volumes without data for the claims of the class `simulated`. Every node can use them, in every access mode.
+//!
+//! Upstream: `sigs.k8s.io/sig-storage-lib-external-provisioner/controller`.
+
+use std::sync::Arc;
+
+use api_objects::directories::{PROVISIONED_BY, annotation};
+use api_objects::provisioning;
+use api_objects::tree::str_at;
+use json_tree::{Value, json};
+use runtime::{Cache, Client, DeleteOptions, Key, Next, PatchKind, Queue, Reconcile, Source, failure};
+use values::quantity;
+
+use super::WORKERS;
+use crate::views::{Named, WithTree};
+use crate::{Starter, resources};
+
+const PROVISIONER: &str = "kontiki.local/simulated";
+/// Annotation of a claim: the binder waits for this provisioner.
+const AWAITED: &str = "volume.kubernetes.io/storage-provisioner";
+const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+
+struct Provisioner {
+    client: Client,
+    claims: Cache<WithTree<Named>>,
+    volumes: Cache<WithTree<Named>>,
+}
+
+/// Creates the class unless it exists. It is the default one if the cluster has none.
+pub(super) async fn create_class(client: &Client) -> Result<(), kube::Error> {
+    let classes = client.list_metadata(&resources::STORAGE_CLASSES, "").await?.items;
+    if classes.iter().any(|class| class.metadata.name == "simulated") {
+        return Ok(());
+    }
+    let has_default = classes
+        .iter()
+        .any(|class| class.metadata.annotations.get(DEFAULT_CLASS).is_some_and(|is| is == "true"));
+    let class = json!({
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {"name": "simulated", "annotations": {DEFAULT_CLASS: (!has_default).to_string()}},
+        "provisioner": PROVISIONER,
+        "allowVolumeExpansion": true,
+    });
+    client.create(&resources::STORAGE_CLASSES, ("", "", ""), &class).await.map(drop)
+}
+
+pub(super) fn start(starter: &mut Starter<'_>) {
+    let queue = Queue::new();
+    let provisioner =
+        Provisioner { client: starter.reader.clone(), claims: Cache::new(), volumes: Cache::new() };
+    for (cache, resource, mark) in [
+        (&provisioner.claims, &resources::CLAIMS, AWAITED),
+        (&provisioner.volumes, &resources::VOLUMES, PROVISIONED_BY),
+    ] {
+        let due = queue.clone();
+        cache.on_change(move |change| {
+            if let Some(own) = change.new.filter(|object| annotation(&object.tree, mark) == Some(PROVISIONER))
+            {
+                due.add(own.metadata.key());
+            }
+        });
+        starter.follow(cache, Source::all(resource));
+    }
+    let ready = vec![provisioner.claims.synced(), provisioner.volumes.synced()];
+    starter.work(Arc::new(provisioner), queue, WORKERS, ready);
+}
+
+impl Reconcile for Provisioner {
+    fn name(&self) -> &'static str {
+        "simulated-volumes"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        let outcome = match (self.claims.get(key), self.volumes.get(key)) {
+            (Some(claim), _) if claim.metadata.deleting() => Ok(()),
+            (Some(claim), _) if str_at(&claim.tree, "spec.volumeName").is_empty() => {
+                self.provision(&claim.tree).await
+            }
+            (Some(claim), _) => self.enlarge(key, &claim.tree).await,
+            (None, Some(volume)) => self.reclaim(&volume).await,
+            (None, None) => Ok(()),
+        };
+        match outcome {
+            Err(error) if !failure::is_already_exists(&error) => Err(error),
+            _ => Ok(Next::Change),
+        }
+    }
+}
+
+impl Provisioner {
+    async fn provision(&self, claim: &Value) -> Result<(), kube::Error> {
+        let (name, spec) = (provisioning::volume_name(claim), &claim["spec"]);
+        let class = crate::volumes::plan::class_of(claim);
+        let class: Value = self.client.get(&resources::STORAGE_CLASSES, "", class).await?;
+        let volume = json!({
+            "apiVersion": "v1",
+            "kind": "PersistentVolume",
+            "metadata": {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER}},
+            "spec": {
+                "capacity": {"storage": spec["resources"]["requests"]["storage"]},
+                "accessModes": spec["accessModes"],
+                "volumeMode": spec["volumeMode"],
+                "storageClassName": class["metadata"]["name"],
+                "persistentVolumeReclaimPolicy": class["reclaimPolicy"],
+                "claimRef": provisioning::reference(claim),
+                "hostPath": {"path": format!("/simulated/{name}")},
+            },
+        });
+        self.client.create(&resources::VOLUMES, ("", "", ""), &volume).await.map(drop)
+    }
+
+    async fn enlarge(&self, key: &Key, claim: &Value) -> Result<(), kube::Error> {
+        let (wanted, name) =
+            (str_at(claim, "spec.resources.requests.storage"), str_at(claim, "spec.volumeName"));
+        let present = quantity::whole(str_at(claim, "status.capacity.storage"));
+        if present.is_none() || quantity::whole(wanted) <= present {
+            return Ok(());
+        }
+        let patch = json!({"spec": {"capacity": {"storage": wanted}}});
+        self.client.patch(&resources::VOLUMES, ("", name, ""), PatchKind::Merge, &patch).await?;
+        let patch = json!({"metadata": {"uid": claim["metadata"]["uid"]}, "status": {"capacity": {"storage": wanted}}});
+        let place = (key.namespace.as_str(), key.name.as_str(), "status");
+        self.client.patch(&resources::CLAIMS, place, PatchKind::Merge, &patch).await.map(drop)
+    }
+
+    async fn reclaim(&self, volume: &WithTree<Named>) -> Result<(), kube::Error> {
+        let is_unused = str_at(&volume.tree, "status.phase") == "Released"
+            && str_at(&volume.tree, "spec.persistentVolumeReclaimPolicy") == "Delete";
+        if !is_unused || volume.metadata.deleting() {
+            return Ok(());
+        }
+        let mut options = DeleteOptions::of(&volume.metadata.uid);
+        options.preconditions.get_or_insert_default().resource_version =
+            Some(volume.metadata.resource_version.clone());
+        self.client.delete(&resources::VOLUMES, "", &volume.metadata.name, &options).await
+    }
+}
