@@ -1,10 +1,10 @@
 //! `kontiki history`, `diff` and `blame`: who has changed an object, when, and in which fields.
 
-use std::collections::BTreeMap;
+mod changes;
 
 use clap::Args;
 use command::failure::{Code, Failure};
-use json_tree::{Value, json};
+use json_tree::Value;
 use kontiki_backup::moment::Moment;
 use netproxy::views::items;
 
@@ -15,8 +15,6 @@ use super::table::{cell, fitted, safe, time};
 /// Number of fields that a line of the history names.
 const FIELDS_SHOWN_MAX: usize = 3;
 const VALUE_CHARS_MAX: usize = 40;
-/// Number of changes of the whole cluster that `diff --all` fetches.
-const CHANGES_MAX: usize = 50_000;
 
 #[derive(Debug, Args)]
 pub(super) struct History {
@@ -59,7 +57,7 @@ pub(super) struct Diff {
     /// Namespace; by default that of the context, and with --all every one.
     #[arg(short, long)]
     namespace: Option<String>,
-    /// List all objects that have changed, by writer.
+    /// List all objects that have changed, by writer: first people, then their tools, then the cluster itself.
     #[arg(long, conflicts_with = "resource")]
     all: bool,
     /// A time, "10m ago" or rev:NUMBER.
@@ -87,7 +85,7 @@ impl History {
                 vec![
                     cell(&version["revision"]),
                     time(&version["time"]),
-                    cell(&version["user"]),
+                    changes::user(version),
                     how,
                     summary(version),
                 ]
@@ -135,55 +133,12 @@ impl Blame {
 impl Diff {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
-            let Some(resource) = self.resource.clone() else { return self.all(api).await };
+            let Some(resource) = self.resource.clone() else { return changes::print(&self, api).await };
             let object = ObjectArgs { resource, name: self.name.clone(), namespace: self.namespace.clone() };
             let query = [("history", "diff"), ("from", &self.from.to_string()), ("to", &self.to.to_string())];
             let report = api.get(&object.find_one(api).await?.path(), &query).await?;
             self.output.print(&report, &difference(&report))
         })
-    }
-
-    async fn all(&self, api: &Api) -> Result<(), Failure> {
-        let (from, namespace) = (self.from.to_string(), self.namespace.as_deref().unwrap_or_default());
-        let (mut report, mut changes) = (json!({"continue": self.to.to_string()}), Vec::new());
-        // Scripts get the part of the range that the history has, and its beginning in `since`.
-        let strict = if self.output.is_json() { "" } else { "true" };
-        while let Some(to) = report["continue"].as_str().filter(|_| changes.len() < CHANGES_MAX) {
-            let query = [
-                ("from", &*from),
-                ("to", to),
-                ("namespace", namespace),
-                ("limit", "5000"),
-                ("strict", strict),
-            ];
-            report = api.get("/kontiki/v1/changes", &query).await?;
-            changes.extend_from_slice(items(&report["changes"]));
-        }
-        let mut objects: BTreeMap<[String; 4], Vec<String>> = BTreeMap::new();
-        for change in changes.iter().rev() {
-            let [user, client, namespace, resource, name] =
-                ["user", "client", "namespace", "resource", "name"].map(|name| cell(&change[name]));
-            objects
-                .entry([user, client, namespace, format!("{resource}/{name}")])
-                .or_default()
-                .push(cell(&change["change"]));
-        }
-        let row = |(names, mut kinds): ([String; 4], Vec<String>)| {
-            let count = kinds.len().to_string();
-            kinds.dedup();
-            names.into_iter().chain([count, kinds.join(", ")]).collect()
-        };
-        let mut text =
-            fitted(&["WHO", "WITH", "NAMESPACE", "OBJECT", "WRITES", "CHANGE"], objects.into_iter().map(row))
-                + &notes(&report);
-        if let Some(to) = report["continue"].as_str() {
-            text +=
-                &format!("\nthese are the newest {} changes; see earlier ones with --to {to}", changes.len());
-        }
-        self.output.print(
-            &json!({"since": report["since"], "continue": report["continue"], "changes": changes}),
-            &text,
-        )
     }
 }
 
@@ -210,8 +165,10 @@ fn more_fields(report: &Value) -> Option<String> {
 
 fn summary(version: &Value) -> String {
     let mut fields: Vec<&Value> = items(&version["fields"]).iter().collect();
-    if fields.is_empty() {
-        return cell(&version["change"]);
+    if fields.is_empty() || version["change"] != "updated" {
+        let writer = version["writtenBy"]["user"].as_str().filter(|_| version["change"] == "deleted");
+        let completed = writer.map(|writer| safe(&format!(", completed by {writer}")));
+        return changes::kind(version) + &completed.unwrap_or_default();
     }
     // What a user has asked for comes before the annotations that record it.
     fields.sort_by_key(|field| cell(&field["path"]).starts_with("metadata.annotations"));

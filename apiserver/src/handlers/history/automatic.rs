@@ -8,6 +8,35 @@ use mvcc::Origin;
 /// The field managers of the built-in controllers. People also use service accounts of kube-system.
 const CONTROLLERS: [&str; 2] = ["kube-controller-manager", "clusterrole-aggregation-controller"];
 
+/// The clients with which a server acts as the administrator.
+const OWN_CLIENTS: [&str; 2] = ["kontiki-volumes", "kontiki-notify"];
+
+/// The kind of a writer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Actor {
+    Person,
+    /// A program that people have set up, such as an operator.
+    Tool,
+    /// A part of the cluster, or a writer that is not known.
+    Component,
+}
+
+impl Actor {
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Self::Person => "person",
+            Self::Tool => "tool",
+            Self::Component => "component",
+        }
+    }
+}
+
+pub(super) fn actor(origin: Option<&Origin>) -> Actor {
+    let Some(origin) = origin.filter(|origin| !is_component(origin)) else { return Actor::Component };
+    let prefixes = ["system:serviceaccount:", "system:bootstrap:", "kontiki:", users::APISERVER];
+    if prefixes.iter().any(|prefix| origin.user.starts_with(prefix)) { Actor::Tool } else { Actor::Person }
+}
+
 /// Whether a write in the changes of the whole cluster is automatic.
 pub(super) fn in_timeline(resource: &str, origin: Option<&Origin>) -> bool {
     // The server allocates the address of a Service within the request of its user.
@@ -33,6 +62,7 @@ fn is_component(Origin { user, client, .. }: &Origin) -> bool {
     (&**user == users::APISERVER && &**client != "kontiki")
         || [users::CONTROLLER_MANAGER, users::SCHEDULER, users::PROXY].contains(&&**user)
         || user.starts_with("system:node:")
+        || (&**user == users::ADMIN && OWN_CLIENTS.contains(&&**client))
         || (user.starts_with("system:serviceaccount:kube-system:") && CONTROLLERS.contains(&&**client))
 }
 

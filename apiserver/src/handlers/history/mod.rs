@@ -4,6 +4,7 @@
 
 mod automatic;
 mod conflicts;
+mod deletions;
 mod fields;
 mod horizon;
 mod items;
@@ -150,10 +151,17 @@ pub(crate) fn described(record: &Record) -> Tree {
         ChangeKind::Updated => "updated",
         ChangeKind::Deleted => "deleted",
     };
-    let mvcc::Origin { user, client, request, .. } = record.origin.as_deref().cloned().unwrap_or_default();
+    let mut described = writer(record.origin.as_deref());
+    (described["revision"], described["time"]) = (json!(record.revision.0), json!(time(record.time_us)));
+    described["change"] = json!(change);
+    described
+}
+
+/// Who made a request. The texts are empty if that is unknown.
+fn writer(origin: Option<&mvcc::Origin>) -> Tree {
+    let mvcc::Origin { user, client, request, .. } = origin.cloned().unwrap_or_default();
     json!({
-        "revision": record.revision.0, "time": time(record.time_us), "change": change,
-        "user": *user, "client": *client, "request": reach::shown(&request),
+        "user": *user, "client": *client, "request": reach::shown(&request), "actor": automatic::actor(origin).word(),
     })
 }
 

@@ -2,6 +2,7 @@
 //! A report that reaches a limit is shorter and says so.
 
 use super::conflicts::Conflicts;
+use super::deletions::Deletions;
 use super::fields::{self, Field};
 use super::reach::Reach;
 use super::{Moment, automatic, described, hides_automatic, limit, since, unreadable, view_at};
@@ -111,12 +112,13 @@ trait Collector {
     fn field(&mut self, field: &Field<'_>);
 
     /// Gets the change after its fields. Returns whether it wants an older one.
-    fn change(&mut self, record: &Record) -> bool;
+    fn change(&mut self, record: &Record) -> ApiResult<bool>;
 }
 
 /// The report `versions`.
 struct Versions<'a> {
     kind: &'a Kind,
+    deletions: Deletions<'a>,
     count_max: usize,
     hides: bool,
     listed: Vec<Tree>,
@@ -137,19 +139,20 @@ impl Collector for Versions<'_> {
         );
     }
 
-    fn change(&mut self, record: &Record) -> bool {
+    fn change(&mut self, record: &Record) -> ApiResult<bool> {
         let (lines, parts) =
             (std::mem::take(&mut self.lines), Vec::from_iter(std::mem::take(&mut self.parts)));
-        let is_update = record.kind == mvcc::ChangeKind::Updated;
+        let described = self.deletions.described(record)?;
+        let is_update = described["change"] == "updated";
         if self.hides && is_update && automatic::in_versions(record.origin.as_deref(), &parts) {
             self.hidden += 1;
-            return true;
+            return Ok(true);
         }
-        let mut version = report_of(described(record), "fields", lines.listed);
+        let mut version = report_of(described, "fields", lines.listed);
         version["moreFields"] = json!(lines.more);
         self.listed.push(version);
         self.listed_weight += lines.weight;
-        self.listed.len() < self.count_max && self.listed_weight < REPORT_WEIGHT_MAX
+        Ok(self.listed.len() < self.count_max && self.listed_weight < REPORT_WEIGHT_MAX)
     }
 }
 
@@ -169,7 +172,7 @@ impl Collector for LastChanges {
         self.updated.extend((self.fields.get(&field.id) == Some(&None)).then_some(field.id));
     }
 
-    fn change(&mut self, record: &Record) -> bool {
+    fn change(&mut self, record: &Record) -> ApiResult<bool> {
         let updated = std::mem::take(&mut self.updated);
         if record.revision > self.created && !updated.is_empty() {
             self.fields.extend(updated.into_iter().map(|id| (id, Some(self.changes.len()))));
@@ -178,7 +181,7 @@ impl Collector for LastChanges {
         if record.revision == self.created {
             self.creation = Some(described(record));
         }
-        true
+        Ok(true)
     }
 }
 
@@ -186,6 +189,7 @@ impl ObjectHistory<'_> {
     fn versions(&self, reader: &mut Reader) -> ApiResult<Tree> {
         let mut versions = Versions {
             kind: self.kind,
+            deletions: Deletions::new(self.context),
             count_max: limit(self.context, VERSIONS_DEFAULT, VERSIONS_MAX)?,
             hides: hides_automatic(self.context),
             listed: Vec::new(),
@@ -304,7 +308,7 @@ impl ObjectHistory<'_> {
                     .map_err(std::io::Error::other)?;
             }
             count += 1;
-            Ok(collector.change(record))
+            collector.change(record).map_err(std::io::Error::other)
         };
         reader.changes_of(&self.key, &mut step).map_err(unreadable)?;
         Ok((conflicts.report(), is_cut))

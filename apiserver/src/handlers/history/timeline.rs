@@ -1,8 +1,9 @@
 //! The changes of all objects between two moments. A user sees those of the objects that the user may list, as far
 //! as that permission reaches.
 
+use super::deletions::Deletions;
 use super::reach::{Reach, granted};
-use super::{Moment, automatic, described, hides_automatic, limit, revision_of, since, too_old, unreadable};
+use super::{Moment, automatic, hides_automatic, limit, revision_of, since, too_old, unreadable};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
 use access::GrantScope;
@@ -19,6 +20,8 @@ const CHANGES_DEFAULT: usize = 200;
 const CHANGES_MAX: usize = 5000;
 /// Number of changes that one request looks at, selected or not.
 const EXAMINED_MAX: usize = 100_000;
+/// Number of objects in whose versions one request looks for the beginning of a deletion.
+const SEARCHES_MAX: usize = 2000;
 
 /// The newest changes. `continue` is the parameter `to` for the older ones.
 pub(crate) async fn changes(context: &Context) -> ApiResult<Tree> {
@@ -40,12 +43,13 @@ fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
     let (most, namespace) = (limit(context, CHANGES_DEFAULT, CHANGES_MAX)?, context.query.text("namespace"));
     let (mut changes, mut resume, mut examined) = (Vec::new(), None, 0);
     let mut sight = Visibility { context, reader: None, decided: HashMap::new() };
+    let mut deletions = Deletions::new(context);
     let mut visit = |record: &Record| {
         let Key { resource, namespace: own, name } = &record.key;
         if record.revision <= after {
             return Ok(false);
         }
-        if changes.len() == most || examined == EXAMINED_MAX {
+        if changes.len() == most || examined == EXAMINED_MAX || deletions.searches() >= SEARCHES_MAX {
             resume = Some(format!("rev:{}", record.revision));
             return Ok(false);
         }
@@ -55,7 +59,7 @@ fn page(context: &Context, reader: &Reader) -> ApiResult<Tree> {
             && !(hides && automatic::in_timeline(resource, record.origin.as_deref()))
             && sight.includes(record).map_err(std::io::Error::other)?
         {
-            let mut change = described(record);
+            let mut change = deletions.described(record).map_err(std::io::Error::other)?;
             (change["resource"], change["namespace"], change["name"]) =
                 (json!(resource), json!(own), json!(name));
             changes.push(change);

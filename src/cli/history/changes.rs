@@ -1,0 +1,99 @@
+//! `kontiki diff --all`: the changes of the whole cluster, by writer.
+
+use std::collections::BTreeMap;
+
+use command::failure::Failure;
+use json_tree::{Value, json};
+use netproxy::views::{items, text};
+
+use super::{Diff, notes};
+use crate::cli::api::Api;
+use crate::cli::table::{cell, fitted};
+
+/// Number of changes that are fetched. The table adds as many earlier ones that are not automatic.
+const CHANGES_MAX: usize = 50_000;
+/// The kinds of writers in the order of the table. A server of an earlier version names none.
+const ACTORS: [&str; 3] = ["person", "tool", "component"];
+
+pub(super) async fn print(diff: &Diff, api: &Api) -> Result<(), Failure> {
+    let (mut changes, report) = fetch(diff, api, &diff.to.to_string(), "").await?;
+    let json = json!({"since": report["since"], "continue": report["continue"], "changes": changes});
+    let mut footer = notes(&report);
+    if let Some(to) = report["continue"].as_str().filter(|_| !diff.output.is_json()) {
+        let (earlier, rest) = fetch(diff, api, to, "false").await?;
+        changes.extend(earlier);
+        footer += &format!("\nautomatic writes up to {to} are left out; see them with --to {to}");
+        if let Some(to) = rest["continue"].as_str() {
+            footer += &format!("\nall changes up to {to} are left out; see them with --to {to}");
+        }
+    }
+    let header = ["WHO", "WITH", "NAMESPACE", "OBJECT", "WRITES", "CHANGE"];
+    diff.output.print(&json, &(fitted(&header, rows(&changes).into_iter()) + &footer))
+}
+
+/// The newest changes up to `to`, and the last answer of the server.
+async fn fetch(diff: &Diff, api: &Api, to: &str, automatic: &str) -> Result<(Vec<Value>, Value), Failure> {
+    let (from, namespace) = (diff.from.to_string(), diff.namespace.as_deref().unwrap_or_default());
+    let (mut report, mut changes) = (json!({"continue": to}), Vec::new());
+    // Scripts get the part of the range that the history has, and its beginning in `since`.
+    let strict = if diff.output.is_json() { "" } else { "true" };
+    while let Some(to) = report["continue"].as_str().filter(|_| changes.len() < CHANGES_MAX) {
+        let query = [
+            ("from", &*from),
+            ("to", to),
+            ("namespace", namespace),
+            ("limit", "5000"),
+            ("strict", strict),
+            ("automatic", automatic),
+        ];
+        report = api.get("/kontiki/v1/changes", &query).await?;
+        changes.extend_from_slice(items(&report["changes"]));
+    }
+    Ok((changes, report))
+}
+
+/// One row for each writer and object. The objects that a writer has named come before those that went with them.
+fn rows(changes: &[Value]) -> Vec<Vec<String>> {
+    let mut objects: BTreeMap<(usize, [String; 2], bool, [String; 2]), Vec<String>> = BTreeMap::new();
+    for change in changes.iter().rev() {
+        let object = [cell(&change["namespace"]), object(change)];
+        let mut add = |writer: &Value, is_consequence, kind| {
+            let rank = ACTORS.iter().position(|actor| writer["actor"] == *actor).unwrap_or(0);
+            let key = (rank, [user(writer), cell(&writer["client"])], is_consequence, object.clone());
+            objects.entry(key).or_default().push(kind);
+        };
+        add(change, !change["with"].is_null(), kind(change));
+        if matches!(text(&change["writtenBy"]["actor"]), "person" | "tool") {
+            add(&change["writtenBy"], false, "completed the deletion".to_owned());
+        }
+    }
+    let row = |((_, writer, _, object), mut kinds): ((_, [String; 2], _, [String; 2]), Vec<String>)| {
+        let count = kinds.len().to_string();
+        kinds.dedup();
+        if kinds.last().is_some_and(|last| last.starts_with("deleted")) {
+            kinds.retain(|kind| !kind.starts_with("deletion requested"));
+        }
+        writer.into_iter().chain(object).chain([count, kinds.join(", ")]).collect()
+    };
+    objects.into_iter().map(row).collect()
+}
+
+fn object(named: &Value) -> String {
+    format!("{}/{}", cell(&named["resource"]), cell(&named["name"]))
+}
+
+/// Who made a change, or asked for a deletion.
+pub(super) fn user(change: &Value) -> String {
+    let is_unknown = text(&change["user"]).is_empty() && !change["writtenBy"].is_null();
+    if is_unknown { "unknown".to_owned() } else { cell(&change["user"]) }
+}
+
+/// What a change did to its object.
+pub(super) fn kind(change: &Value) -> String {
+    let kind = if change["change"] == "deleting" {
+        "deletion requested".to_owned()
+    } else {
+        cell(&change["change"])
+    };
+    if change["with"].is_null() { kind } else { format!("{kind} with {}", object(&change["with"])) }
+}
