@@ -196,6 +196,7 @@ async fn checked(
     let trace = server.config.collector.as_ref().and_then(|_| Trace::of(&parts.headers, &server.seams));
     let query = Query::parse(parts.uri.query().unwrap_or_default());
     let info = Arc::new(info::parse(parts.method.as_str(), &path, &query));
+    let epoch = super::epochs::enter(&server, &origin, &parts).await?;
     let catalog = crate::handlers::custom::current(&server, &info).await;
     let kind = catalog.find(&info.group, &info.version, &info.resource).cloned();
     record.is_about(&info, kind.as_ref(), &query);
@@ -232,6 +233,7 @@ async fn checked(
         },
         user,
         fence: parts.extensions.get::<Fence>().map(|fence| Term(fence.0)),
+        epoch,
         upgrade: upgrade.flatten(),
         initial_seats: None,
         memory: None,
@@ -293,6 +295,7 @@ async fn admitted(
         && let Err(RejectedRequest { flows, retry_after }) =
             take_seats(&mut context, kind, limit, record).await
     {
+        flows.iter().for_each(|flows| context.server.metrics.activity.throttled.count(&[flows.level_name()]));
         record.set_flows(flows);
         record.set_refused();
         return Ok(reply::too_many(retry_after));

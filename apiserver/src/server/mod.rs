@@ -11,6 +11,7 @@ mod census;
 pub(crate) mod chain;
 mod costs;
 mod encoding;
+mod epochs;
 #[cfg(test)]
 mod large_clusters;
 mod notice;
@@ -91,6 +92,8 @@ pub enum ServeError {
 #[derive(Clone)]
 pub struct ApiServer {
     pub(crate) inner: Arc<State>,
+    /// Set by [`ApiServer::pinned`].
+    pub(crate) epoch: Option<raft_store::Epoch>,
 }
 
 impl ApiServer {
@@ -104,7 +107,7 @@ impl ApiServer {
         let mut state = State::new(config, store, seams, chain::boxed);
         state.reviewers.push(Arc::new(Policies::default()));
         state.reviewers.push(Arc::new(Webhooks::new(&state.config.webhook_credentials)));
-        Self { inner: Arc::new(state) }
+        Self { inner: Arc::new(state), epoch: None }
     }
 
     /// Creates the objects of every cluster (system namespaces, bootstrap roles, the `kubernetes` Service) and starts the
@@ -150,7 +153,7 @@ impl ApiServer {
 
     /// An in-memory client of this server that acts as `identity`.
     pub fn local(&self, identity: UserInfo, user_agent: &str) -> Local {
-        self.inner.client(identity, user_agent)
+        self.inner.client(identity, user_agent).pinned(self.epoch.filter(|_| self.inner.saved.is_some()))
     }
 
     /// Upgrades a request for a path of a node's agent to a protocol, directly or through the tunnel of the node.

@@ -78,6 +78,8 @@ pub struct Config {
     pub bootstrap_objects: Vec<Tree>,
     /// Whether the server answers for metrics.k8s.io with what its node agents measure.
     pub resource_metrics: bool,
+    /// Whether the nodes of the cluster run containers, so that the addresses of its pods belong to them.
+    pub has_real_nodes: bool,
     /// Writes the metrics of the other components in this process.
     pub component_metrics: Option<ComponentMetrics>,
     /// Serves the pages under [`OWN_PAGES`].
@@ -88,6 +90,8 @@ pub struct Config {
     pub scheduling: Option<SchedulingReport>,
     /// The memory that the server may use, in bytes. The limits for open requests and connections are parts of it.
     pub memory_bytes: usize,
+    /// Whether an administrator can save the state and return to it, which is only for tests.
+    pub saves_states: bool,
     /// Whether the web page is served.
     pub has_page: bool,
     /// The receiver of the traces that clients ask for.
@@ -101,6 +105,11 @@ pub trait Host: Send + Sync {
 
     /// Adds metrics to the page of the API server.
     fn metrics(&self, out: &mut values::metrics::Text);
+
+    /// Whether other servers can join this one. Only then does the feature level limit the settings.
+    fn has_peers(&self) -> bool {
+        true
+    }
 }
 
 /// Writes the metrics of a component, given by upstream's name such as `kube-scheduler`. Returns `false` if this process does
@@ -162,11 +171,13 @@ impl Config {
             switches: Switches::default(),
             bootstrap_objects: Vec::new(),
             resource_metrics: false,
+            has_real_nodes: false,
             component_metrics: None,
             own_pages: None,
             host: None,
             scheduling: None,
             memory_bytes: crate::filters::metrics::memory::allowed_bytes(),
+            saves_states: false,
             has_page: true,
             collector: None,
             port: 6443,

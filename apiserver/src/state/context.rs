@@ -28,7 +28,7 @@ use http::{HeaderMap, HeaderValue};
 use hyper::upgrade::OnUpgrade;
 use jiff::Timestamp;
 use mvcc::View;
-use raft_store::Term;
+use raft_store::{Epoch, Term};
 use schema::Tree;
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -124,6 +124,8 @@ pub(crate) struct Context {
     pub(crate) sender: Sender,
     /// The term of a component in this process that is the leader.
     pub(crate) fence: Option<Term>,
+    /// The time between two resets in which the request began, on a server that saves states.
+    pub(crate) epoch: Option<Epoch>,
     /// The connection of the request, if it asks for a WebSocket.
     pub(crate) upgrade: Option<OnUpgrade>,
     /// The seats of a watch, released when its first state is sent.
@@ -187,6 +189,7 @@ impl Context {
             user: Arc::new(UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS])),
             sender: Sender::default(),
             fence: None,
+            epoch: None,
             upgrade: None,
             initial_seats: None,
             memory: None,

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::{HeaderValue, USER_AGENT};
 use http::{Request, Response};
+use raft_store::Epoch;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -25,6 +26,8 @@ pub struct Local {
     identity: Arc<UserInfo>,
     user_agent: HeaderValue,
     counts: Arc<Counts>,
+    /// The requests are refused after this epoch.
+    epoch: Option<Epoch>,
 }
 
 impl Local {
@@ -35,7 +38,11 @@ impl Local {
         user_agent: &str,
     ) -> Self {
         let user_agent = HeaderValue::from_str(user_agent).unwrap_or(HeaderValue::from_static("unknown"));
-        Self { handler, identity: Arc::new(identity), user_agent, counts }
+        Self { handler, identity: Arc::new(identity), user_agent, counts, epoch: None }
+    }
+
+    pub(crate) fn pinned(self, epoch: Option<Epoch>) -> Self {
+        Self { epoch, ..self }
     }
 }
 
@@ -55,6 +62,9 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let mut request = request.map(Body::new);
         request.headers_mut().entry(USER_AGENT).or_insert_with(|| self.user_agent.clone());
+        if let Some(epoch) = self.epoch {
+            request.extensions_mut().insert(epoch);
+        }
         let origin = Origin { caller: Caller::Known(self.identity.clone()), peer: None };
         let method = request.method().clone();
         let answer = (self.handler)(origin, request);

@@ -5,6 +5,7 @@
 //! - [`record`] collects the facts about one request for the audit log and the metrics.
 //! - [`reviewers`] defines the admission plugins that wait for a response, which the state holds.
 //! - [`switches`] are the parts of the configuration that only a server for tests changes.
+//! - [`saved`] holds the states to which a server for tests can return.
 //! - [`local`] is a client that sends requests to the server in memory.
 //!
 //! Modules whose types are part of [`State`] do not import it. They get the values that they need as arguments.
@@ -14,6 +15,7 @@ pub(crate) mod context;
 pub(crate) mod local;
 pub(crate) mod record;
 pub(crate) mod reviewers;
+pub(crate) mod saved;
 pub(crate) mod switches;
 
 use crate::filters::audit::Audit;
@@ -25,7 +27,7 @@ use crate::filters::metrics::Metrics;
 use crate::filters::parties::NodeStreams;
 use crate::filters::scans::Scans;
 use crate::filters::sessions::Sessions;
-use crate::remote::{Agents, ApiServices, FrontProxy, SliceIndex};
+use crate::remote::{Agents, ApiServices, FrontProxy, Reach, SliceIndex};
 use crate::resources::catalog::Catalog;
 use crate::resources::clock;
 use crate::resources::encoding::forms::{self, Forms};
@@ -39,6 +41,7 @@ use crate::resources::storage::turns::Turns;
 use crate::state::config::Config;
 use crate::state::local::Local;
 use crate::state::reviewers::Reviewer;
+use crate::state::saved::SavedStates;
 use access::UserInfo;
 use access::pki::Roots;
 use access::sightings::Sightings;
@@ -118,6 +121,8 @@ pub(crate) struct State {
     pub(crate) scans: Scans,
     /// The streams to each node, by party.
     pub(crate) node_streams: NodeStreams,
+    /// `None` unless the server is for tests.
+    pub(crate) saved: Option<SavedStates>,
     pub(crate) stopping: CancellationToken,
     /// Admission plugins that wait for an answer, in the order in which they are asked.
     pub(crate) reviewers: Vec<Arc<dyn Reviewer>>,
@@ -168,6 +173,7 @@ impl State {
             flow: FlowControl::new(seams.clock.clone()),
             bodies: Bodies::new(config.memory_bytes),
             reviewers: Vec::new(),
+            saved: (config.saves_states && store.identity().is_none()).then(SavedStates::new),
             stopping: CancellationToken::new(),
             bootstrapped: AtomicBool::new(false),
             has_tasks: AtomicBool::new(false),
@@ -225,6 +231,16 @@ impl State {
             client: "kube-apiserver".into(),
             request: request.into(),
         }))
+    }
+
+    /// The servers that objects can make this one connect to.
+    pub(crate) fn reach(&self) -> Reach {
+        Reach::new(&self.settings.load().copy_of, self.config.has_real_nodes)
+    }
+
+    /// The revision at which the last return to a saved state ended. Clients have to list again if they come from before it.
+    pub(crate) fn reset_at(&self) -> Revision {
+        self.saved.as_ref().map_or(Revision::ZERO, SavedStates::reset_at)
     }
 
     /// What is served now.

@@ -83,6 +83,7 @@ pub(super) async fn pod(context: &Context) -> ApiResult<PodPlacement> {
     let pod = objects
         .core("pods", &context.info.namespace, name)
         .ok_or_else(|| ApiError::not_found(&GroupResource::new("", "pods"), name))?;
+    objects.simulation(&context.info.namespace, name).map_or(Ok(()), |why| Err(ApiError::BadRequest(why)))?;
     let node = tree::str_at(&pod, "spec.nodeName").to_owned();
     Ok(PodPlacement { pod, node })
 }
@@ -100,6 +101,11 @@ pub(super) fn agent(context: &Context, node: &str, target: String) -> ApiResult<
 /// A path of the agent that a Node object describes.
 pub(super) fn of_node(server: &State, node_object: &Tree, target: String) -> ApiResult<Location> {
     let node = tree::str_at(node_object, "metadata.name");
+    if !node_object["metadata"]["labels"][api_objects::simulated::LABEL].is_null() {
+        return Err(ApiError::BadRequest(format!(
+            "the node {node} is simulated, and has no agent to connect to"
+        )));
+    }
     let addresses = tree::list_at(node_object, "status.addresses");
     let of = |kind: &str| {
         addresses

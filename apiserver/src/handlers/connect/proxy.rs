@@ -5,9 +5,9 @@
 
 use super::location::{Location, Security, agent, pod};
 use crate::handlers::registry::propose::linearizable;
-use crate::remote::services::{Endpoint, of_subsets, ready_endpoints};
+use crate::remote::Reach;
+use crate::remote::services::{Endpoint, is_pod, of_subsets, ready_endpoints};
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
-use crate::resources::storage::objects::Objects;
 use crate::state::context::Context;
 use kinds::tree;
 use schema::Tree;
@@ -77,6 +77,9 @@ pub(super) async fn node(context: &Context) -> ApiResult<Location> {
 /// connects to the result, because the name may have another address by then (CVE-2020-8562). A node agent is reached by its
 /// name, which its certificate proves.
 async fn allowed(context: &Context, host: &str) -> ApiResult<IpAddr> {
+    if let Some(why) = Reach::Nothing.refusal().filter(|_| context.server.reach() == Reach::Nothing) {
+        return Err(ApiError::Unavailable(why.into()));
+    }
     let found = tokio::net::lookup_host((host, 0)).await;
     let found = found.map_err(|error| ApiError::BadRequest(format!("lookup {host}: {error}")))?;
     let addresses: Vec<IpAddr> = found.map(|address| address.ip()).collect();
@@ -173,20 +176,11 @@ pub(super) async fn service(context: &Context) -> ApiResult<Location> {
         return Err(ApiError::Unavailable(format!("no endpoints available for service {}", quote(name))));
     }
     let at = usize::try_from(context.server.seams.random.next() % candidates.len() as u64).unwrap_or(0);
-    let Endpoint { host, port, .. } = candidates.swap_remove(at);
+    let Endpoint { host, port, target: pod } = candidates.swap_remove(at);
+    objects
+        .simulation(namespace, tree::str_at(&pod, "name"))
+        .map_or(Ok(()), |why| Err(ApiError::BadRequest(why)))?;
     Ok(application(allowed(context, &host).await?.to_string(), port, target.security()))
-}
-
-/// Whether an endpoint is a pod of the namespace. Endpoints can be written by hand, and the proxy must not reach other
-/// addresses.
-fn is_pod(objects: &Objects<'_>, namespace: &str, endpoint: &Endpoint) -> bool {
-    if tree::str_at(&endpoint.target, "namespace") != namespace {
-        return false;
-    }
-    let pod = objects.core("pods", namespace, tree::str_at(&endpoint.target, "name"));
-    pod.is_some_and(|pod| {
-        tree::list_at(&pod, "status.podIPs").iter().any(|own| tree::str_at(own, "ip") == endpoint.host)
-    })
 }
 
 #[cfg(test)]

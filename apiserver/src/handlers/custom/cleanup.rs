@@ -2,12 +2,12 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/controller/finalizer`.
 
-use super::definitions::{Definitions, stored};
+use super::definitions::{Definitions, is_terminating, stored};
 use super::settle::write;
 use crate::resources::catalog::Kind;
 use crate::resources::clock;
 use crate::state::State;
-use kinds::apiextensions::{self, CLEANUP, CustomStrategy, Definition, DefinitionLoader};
+use kinds::apiextensions::{self, CustomStrategy, Definition, DefinitionLoader};
 use kinds::deletion::{self, Deletion, Options};
 use kinds::tree;
 use mvcc::{Entry, Interest, Operation, Precondition, Transaction};
@@ -35,9 +35,13 @@ pub(super) fn begin(server: &Arc<State>, definitions: &mut Definitions) {
 }
 
 async fn run(server: Arc<State>, name: Arc<str>) {
+    while server.store.until_rewind(delete_all(server.clone(), name.clone())).await.is_none() {}
+}
+
+async fn delete_all(server: Arc<State>, name: Arc<str>) {
     while !server.stopping.is_cancelled() && server.store.term().is_some() {
         let Some((kind, entry, definition)) = stored(&server, &name) else { return };
-        if !tree::strings_at(&definition, "metadata.finalizers").contains(&CLEANUP) {
+        if !is_terminating(&definition) {
             return;
         }
         let now = clock::seconds(clock::now(&server.seams));

@@ -91,6 +91,10 @@ impl Definitions {
         if names(self.known.get(&name)) != names(Some(&definition)) {
             self.reopen(tree::str_at(&definition, "spec.group").to_owned());
         }
+        if !is_terminating(&definition) {
+            // A reset or a restore can take a deletion back, and the next one needs a task again.
+            self.cleaned.remove(&name);
+        }
         self.open.insert(name.clone());
         self.known.insert(name, definition);
     }
@@ -164,13 +168,15 @@ impl Definitions {
 
     /// The definitions that are marked for deletion and still have their finalizer.
     pub(super) fn terminating(&self) -> Vec<Arc<str>> {
-        let is_waiting = |definition: &Tree| {
-            tree::at(definition, "metadata.deletionTimestamp").is_some()
-                && tree::strings_at(definition, "metadata.finalizers").contains(&CLEANUP)
-        };
-        let waiting = self.known.iter().filter(|(_, definition)| is_waiting(definition));
+        let waiting = self.known.iter().filter(|(_, definition)| is_terminating(definition));
         waiting.map(|(name, _)| name.clone()).collect()
     }
+}
+
+/// Whether a definition is marked for deletion and still has its finalizer.
+pub(super) fn is_terminating(definition: &Tree) -> bool {
+    tree::at(definition, "metadata.deletionTimestamp").is_some()
+        && tree::strings_at(definition, "metadata.finalizers").contains(&CLEANUP)
 }
 
 fn is_accepted(definition: &Tree) -> bool {

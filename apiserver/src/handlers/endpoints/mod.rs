@@ -2,7 +2,9 @@
 //! docs/reference/endpoints.md describes them. Their requests pass through the whole chain, unlike those for the pages
 //! that accept the join token.
 
+mod namespaces;
 mod search;
+mod states;
 mod store;
 mod unreadable;
 mod usage;
@@ -21,12 +23,13 @@ use schema::Tree;
 
 const PREFIX: &str = "/kontiki/v1/";
 /// The endpoints that check the permissions for each object.
-const OF_OBJECTS: [&str; 9] = [
+const OF_OBJECTS: [&str; 10] = [
     "transactions",
     "undelete",
     "revert",
     "changes",
     "search",
+    "namespaces",
     "scheduling",
     "claim-usage",
     "sign-in",
@@ -69,6 +72,7 @@ pub(crate) async fn serve(context: &Context, body: &mut Body) -> ApiResult<Reply
         ("POST", "undelete") => transaction::undelete(context).await?,
         ("POST", "revert") => transaction::revert(context).await?,
         ("GET", "search") => context.scan(search::report).await?,
+        ("GET", "namespaces") => context.scan(namespaces::report).await?,
         ("GET", "scheduling") => connect::scheduling::report(context).await?,
         ("GET", "claim-usage") => connect::usage::of_claims(context).await?,
         ("GET", "trends") => context.server.metrics.trends.report(context.query.text("node")),
@@ -78,9 +82,11 @@ pub(crate) async fn serve(context: &Context, body: &mut Body) -> ApiResult<Reply
         ("GET", "store") => store::report(&context.server),
         ("GET", "usage") => context.scan(|context| Ok(usage::report(&context.server))).await?,
         ("GET", "unreadable") => context.scan(|context| Ok(unreadable::report(&context.server))).await?,
+        ("GET", "clients") if context.query.flag("recent") => context.server.metrics.strain(),
         ("GET", "clients") => context.server.metrics.activity.report(context.now),
         ("POST", "sign-in") => web::sign_in(context).await?,
         ("PUT" | "DELETE", "session") => web::change_session(context)?,
+        (_, name) if name.starts_with(states::PREFIX) => states::serve(context, name).await?,
         (_, name) if OF_OBJECTS.contains(&name) || OF_SERVER.contains(&name) => {
             return Err(ApiError::MethodNotAllowed);
         }

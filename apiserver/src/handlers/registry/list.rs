@@ -300,7 +300,8 @@ async fn view(
 
 /// The view at a revision, unless it is compacted or the user may not read that far back.
 fn old_view(context: &Context, selection: &Selection, revision: Revision) -> Option<View> {
-    let is_allowed = history::Horizon::of(context, &selection.resource).includes(context, revision);
+    let is_allowed = history::Horizon::of(context, &selection.resource).includes(context, revision)
+        && revision >= context.server.reset_at();
     is_allowed.then(|| context.server.store.view_at(revision).ok()).flatten()
 }
 

@@ -74,11 +74,17 @@ pub(crate) async fn propose(
             }
             let _span = context.span("replicate");
             let (fence, origin) = (context.fence, Some(origin));
-            context.server.store.propose(Transaction { preconditions, operations, fence, origin }).await
+            let transaction = Transaction { preconditions, operations, fence, origin };
+            context.server.store.propose_in(context.epoch, transaction).await
         }
     };
     match outcome {
         Ok(Outcome::Applied { entries, last, .. }) => Ok(ProposalOutcome::Applied(entries, last)),
+        Ok(Outcome::Refused { .. })
+            if context.epoch.is_some_and(|epoch| !context.server.store.is_in(epoch)) =>
+        {
+            Err(crate::state::saved::abandoned())
+        }
         Ok(Outcome::Refused { precondition: mvcc::REFUSED_BY_FENCE, .. }) => {
             Err(ApiError::Unavailable("the client is no longer the leader in its term".into()))
         }

@@ -127,6 +127,9 @@ async fn start(context: &Context, selection: &Selection, horizon: &Horizon) -> A
         },
         (_, None) => Ok(Start::After(linearizable(context).await?.revision())),
         (_, Some(0)) => Ok(Start::After(context.server.store.view().revision())),
+        (_, Some(requested)) if requested < context.server.reset_at().0 => {
+            Ok(Start::Error(too_old(Revision(requested), context.server.reset_at())))
+        }
         (_, Some(requested)) if !horizon.includes(context, Revision(requested)) => {
             let store = &context.server.store;
             let oldest = Some(store.oldest()).filter(|oldest| oldest.0 > requested);
@@ -184,7 +187,16 @@ impl Stream {
     }
 
     async fn run(mut self, start: Start) {
-        let _: Result<(), Stop> = self.follow(start).await;
+        let (store, epoch) = (self.context.server.store.clone(), self.context.epoch);
+        let reset =
+            futures::future::OptionFuture::from(epoch.map(|epoch| Box::pin(store.epoch_ended(epoch))));
+        tokio::select! {
+            biased;
+            Some(()) = reset => {}
+            _ = self.follow(start) => return,
+        }
+        let text = "too old resource version: the cluster has returned to a saved state".into();
+        let _: Result<(), Stop> = self.fail(&ApiError::Expired { text, resume: None }).await;
     }
 
     async fn follow(&mut self, start: Start) -> Result<(), Stop> {

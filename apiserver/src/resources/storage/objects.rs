@@ -8,6 +8,9 @@ use access::tokens::{BoundObject, BoundObjects, request::Bindable};
 use mvcc::View;
 use schema::Tree;
 
+const SIMULATED: &str =
+    "is on a simulated node, which runs no containers; use `kontiki local` for a cluster that does";
+
 /// A view of the store.
 pub(crate) struct Objects<'a> {
     /// Decodes stored bytes.
@@ -67,6 +70,13 @@ impl Objects<'_> {
         let Some(kind) = self.catalog.find(group, "v1", plural) else { return Vec::new() };
         let entries = self.view.list(&kind.stored_as, None, None);
         entries.filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok()).collect()
+    }
+
+    /// Why no connection leads to a pod, if it is on a simulated node.
+    pub(crate) fn simulation(&self, namespace: &str, pod: &str) -> Option<String> {
+        let node = self.view.find("pods", namespace, pod)?.object.attribute("spec.nodeName")?;
+        self.view.find("nodes", "", node)?.object.label(api_objects::simulated::LABEL)?;
+        Some(format!("the pod {pod} {SIMULATED}"))
     }
 
     /// The CSI driver of a volume of a pod: of the volume itself, or of the volume that its claim is bound to.

@@ -34,7 +34,7 @@ pub(crate) async fn run(server: Arc<State>) {
     while !server.stopping.is_cancelled() {
         let watchers: Option<Vec<Watcher>> =
             kinds(&server.catalog()).map(|kind| watch(&server, kind)).collect();
-        keep(&server).await;
+        while server.store.until_rewind(keep(&server)).await.is_none() {}
         // The revision was compacted in the meantime: start again at once.
         let Some(watchers) = watchers else { continue };
         if !changed(&server, watchers).await {

@@ -3,9 +3,9 @@
 //! Upstream: `k8s.io/apiserver/pkg/util/flowcontrol`.
 
 use super::objects::FLOW_GROUP;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::{Catalog, Kind};
 use crate::state::State;
-use mvcc::Interest;
+use mvcc::{Interest, View};
 use raft_store::Watcher;
 use schema::Tree;
 use std::sync::Arc;
@@ -17,20 +17,10 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Updates the table until the server stops.
 pub(crate) async fn run(server: Arc<State>) {
     let catalog = server.catalog();
-    let kinds: Vec<&Arc<Kind>> = ["flowschemas", "prioritylevelconfigurations"]
-        .iter()
-        .filter_map(|plural| catalog.find(FLOW_GROUP, "v1", plural))
-        .collect();
+    let kinds = kinds(&catalog);
     while !server.stopping.is_cancelled() {
         let view = server.store.view();
-        let objects: Vec<Tree> = kinds
-            .iter()
-            .flat_map(|kind| view.list(&kind.stored_as, None, None).map(move |entry| (kind, entry)))
-            .filter_map(|(kind, entry)| server.codec.tree(kind, entry, entry.revision).ok())
-            .collect();
-        if !objects.is_empty() {
-            server.flow.update(&objects);
-        }
+        load(&server, &view);
         let mut watchers: Vec<Watcher> = kinds
             .iter()
             .filter_map(|kind| {
@@ -55,4 +45,22 @@ pub(crate) async fn run(server: Arc<State>) {
             () = server.stopping.cancelled() => return,
         }
     }
+}
+
+/// Updates the table to the objects of a view.
+pub(super) fn load(server: &State, view: &View) {
+    let catalog = server.catalog();
+    let objects: Vec<Tree> = kinds(&catalog)
+        .into_iter()
+        .flat_map(|kind| view.list(&kind.stored_as, None, None).map(move |entry| (kind, entry)))
+        .filter_map(|(kind, entry)| server.codec.tree(kind, entry, entry.revision).ok())
+        .collect();
+    if !objects.is_empty() {
+        server.flow.update(&objects);
+    }
+}
+
+fn kinds(catalog: &Catalog) -> Vec<&Arc<Kind>> {
+    let plurals = ["flowschemas", "prioritylevelconfigurations"];
+    plurals.iter().filter_map(|plural| catalog.find(FLOW_GROUP, "v1", plural)).collect()
 }

@@ -13,6 +13,7 @@ mod memory;
 mod objects;
 mod repair;
 pub(crate) mod reseal;
+mod resets;
 mod settings;
 mod standalone;
 mod trends;
@@ -41,6 +42,7 @@ pub(crate) fn start(server: &Arc<State>) {
     spawn(server, "server-lease", identity_lease::run);
     spawn(server, "flow-objects", flow_objects::run);
     spawn(server, "address-repair", repair::run);
+    spawn(server, "resets", resets::run);
     spawn(server, "audit-webhook", send_audit);
     // Without a certificate, the server has no listener and therefore no page.
     if server.config.has_page && server.config.tls.is_some() {

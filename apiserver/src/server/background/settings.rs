@@ -19,7 +19,7 @@ pub(crate) async fn run(server: Arc<State>) {
         let gates = server.catalog().gates;
         if std::mem::replace(&mut prepared, gates) != gates {
             let server = server.clone();
-            tokio::spawn(panics::retrying("settings", move || prepare(server.clone(), gates)));
+            tokio::spawn(panics::retrying("settings", move || prepare(server.clone())));
         }
         let Ok(mut watcher) = watcher else { continue };
         if matches!(
@@ -32,11 +32,16 @@ pub(crate) async fn run(server: Arc<State>) {
 }
 
 /// Creates the roles of the enabled gates, and has the APIServices follow the catalog. Controllers wait for the latter.
-async fn prepare(server: Arc<State>, gates: Gates) {
+async fn prepare(server: Arc<State>) {
+    while server.store.until_rewind(create_roles(&server)).await.is_none() {}
+    server.defined.send_modify(|_| {});
+}
+
+async fn create_roles(server: &Arc<State>) {
+    let gates = server.catalog().gates;
     let groups = gates.pod_groups.then(access::bootstrap::pod_group_objects);
     let migrations = gates.migrations.then(access::bootstrap::migration_objects);
     for object in groups.into_iter().chain(migrations).flatten() {
-        ensure(&server, object).await;
+        ensure(server, object).await;
     }
-    server.defined.send_modify(|_| {});
 }

@@ -38,7 +38,7 @@ pub(super) fn start(server: &Arc<State>) {
 }
 
 /// Reads the APIServices of the present view. Those that have not changed are kept.
-fn load(server: &State) -> Revision {
+pub(super) fn load(server: &State) -> Revision {
     load_after(server, &server.registered.load_full())
 }
 
@@ -131,7 +131,8 @@ async fn run(server: Arc<State>, mut after: Revision) {
             }
             load(&server);
             tend(&server, &mut tended);
-            is_finished = server.store.term().is_none() || register::all(&server).await;
+            is_finished = server.store.term().is_none()
+                || server.store.until_rewind(register::all(&server)).await.unwrap_or(false);
         }
         // A store that has stopped ends every watch at once.
         tokio::time::sleep(RETRY).await;

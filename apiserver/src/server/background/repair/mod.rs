@@ -36,7 +36,7 @@ pub(crate) async fn run(server: Arc<State>) {
     let client = server.client(user, "kube-apiserver");
     loop {
         if server.store.term().is_some() {
-            once(&server, &client).await;
+            server.store.until_rewind(once(&server, &client)).await;
         }
         tokio::select! {
             () = server.stopping.cancelled() => return,
