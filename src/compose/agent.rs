@@ -61,6 +61,7 @@ impl Agent {
             tls: serving.borrow().clone(),
             renewed: Some(renewed),
             moved_server: Some(moved_server),
+            agent_dir: Some(config.data_dir),
         };
         let tunnel = (node.profile.addressing.tunnel, SocketAddr::new(node.address, AGENT_PORT));
         let names = node.names();

@@ -142,6 +142,8 @@ pub(super) struct Clients {
     pub(super) renewed: Option<watch::Receiver<nodeagent::ServerTls>>,
     /// Receives the address of a server that has moved.
     pub(super) moved_server: Option<watch::Sender<Option<SocketAddr>>>,
+    /// The directory with the certificates of an agent that has joined.
+    pub(super) agent_dir: Option<PathBuf>,
 }
 
 impl Clients {
@@ -169,6 +171,7 @@ impl Clients {
             tls,
             renewed: Some(renewed),
             moved_server: None,
+            agent_dir: None,
         };
         Ok((clients, NodeServing { node: node.name.clone(), names, used }))
     }
@@ -200,6 +203,7 @@ pub(super) fn spawn(
         options.network_gate = policies.or(foreign_pods.clone().map(network::foreign_gate));
     }
     let verdict = host::spawn(tasks, &clients, (&node, cluster), &mut options, stop);
+    host::spawn_report(tasks, &clients, (&node, metrics), stop);
     options.pod_mtu = netproxy::routes::mtu(node.address).ok();
     options.images = prepare_pulls(&node, cluster)?;
     options.tls = Some(clients.tls);

@@ -1,10 +1,11 @@
-//! Keeps the host of a node prepared for its pods, and lets the node be Ready only if that works.
+//! Keeps the host of a node prepared for its pods, and lets the node be Ready only if that works. Reports its other problems.
 
 use std::sync::Arc;
 
 use futures::FutureExt as _;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::config::features::Feature;
+use kontiki_cluster::node_report;
 use netproxy::ProxyMode;
 use netproxy::host::{Bridge, Host, Requirements, Verdict};
 use netproxy::model::Range;
@@ -13,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{Clients, Node};
+use crate::compose::metrics::Metrics;
 
 /// Where the CNI library of all runtimes records the network of each pod.
 const CNI_RESULTS: &str = "/var/lib/cni/results";
@@ -48,4 +50,23 @@ pub(super) fn spawn(
     };
     tasks.spawn(stop.clone().run_until_cancelled_owned(retrying("host-network", keep)).map(drop));
     Some(verdict)
+}
+
+/// Starts the report of the host in its Node object. It does not depend on the node agent, which waits for its runtime.
+pub(super) fn spawn_report(
+    tasks: &mut JoinSet<()>,
+    clients: &Clients,
+    (node, metrics): (&Node, &Metrics),
+    stop: &CancellationToken,
+) {
+    let host = node_report::Host {
+        name: node.name.clone(),
+        pods_dir: node.pods_dir.clone(),
+        runtime: node.runtime_endpoint.clone(),
+        metrics: metrics.agent.clone(),
+        agent_dir: clients.agent_dir.clone(),
+    };
+    let client = clients.agent.clone();
+    let keep = move || node_report::keep(client.clone(), host.clone());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(retrying("host-report", keep)).map(drop));
 }

@@ -1,0 +1,157 @@
+//! What a node tells the cluster about its host, in an annotation of its Node object.
+//!
+//! The report contains states and no measurements, so it changes only when a problem begins or ends, or when a certificate is
+//! renewed. An idle node therefore writes nothing, and `kontiki status` asks no node for it. A node can write only its own Node
+//! object, and the report names no other.
+
+mod disks;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use json_tree::json;
+use netproxy::troubles::{self, Trouble};
+use netproxy::views::NODES;
+use runtime::{Client, PatchKind};
+use serde::{Deserialize, Serialize};
+
+use crate::certificates;
+use disks::Disks;
+pub(crate) use disks::{Disk, DiskState};
+
+pub(crate) const ANNOTATION: &str = "kontiki.local/host-report";
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(5);
+/// The first pause while the report is not stored. The node registers at the same time.
+const RETRY_MIN: Duration = Duration::from_millis(100);
+/// Time between two reads of the annotation, which a restore or a new registration loses. A watch would take a connection.
+const VERIFY_EVERY: Duration = Duration::from_secs(30);
+const REQUEST_MAX: Duration = Duration::from_secs(10);
+/// A runtime that restarts is back within this time.
+const RUNTIME_GRACE: Duration = Duration::from_secs(10);
+
+/// Servers of other versions read this format. They skip the fields and the troubles that they do not know.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct NodeReport {
+    /// The disks that need attention.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) disks: BTreeMap<Disk, DiskState>,
+    /// The certificate of an agent that expires first. Servers report theirs themselves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) certificate: Option<Lifetime>,
+    /// Whether the certificates of an agent cannot be read.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_unreadable_certificates: bool,
+    /// The details by the name of each [`Trouble`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) troubles: BTreeMap<String, String>,
+    /// Whether the socket of the container runtime refuses connections.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_runtime_down: bool,
+    /// The components of an agent that keep panicking.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) panics: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Lifetime {
+    pub(crate) renewal: Timestamp,
+    pub(crate) expires: Timestamp,
+}
+
+/// Where a node finds the facts for its report.
+#[derive(Clone)]
+pub struct Host {
+    /// The name of the node.
+    pub name: String,
+    /// The directory of the pods' volumes.
+    pub pods_dir: PathBuf,
+    /// The socket of the container runtime.
+    pub runtime: PathBuf,
+    /// Those of the node agent, which learns where the images are.
+    pub metrics: nodeagent::Metrics,
+    /// The directory with the certificates, if the process is an agent that has joined.
+    pub agent_dir: Option<PathBuf>,
+}
+
+impl NodeReport {
+    /// The troubles that this version knows.
+    pub(crate) fn troubles(&self) -> impl Iterator<Item = (Trouble, &str)> {
+        self.troubles.iter().filter_map(|(name, detail)| {
+            Some((serde_json::from_value(name.as_str().into()).ok()?, detail.as_str()))
+        })
+    }
+}
+
+/// Keeps the report in the Node object for as long as it is polled.
+pub async fn keep(client: kube::Client, host: Host) {
+    let (client, mut disks) = (Client::new(client), Disks::default());
+    let (mut stored, mut pause) = (None::<(String, Instant)>, RETRY_MIN);
+    let mut runtime_seen = Instant::now();
+    loop {
+        let measured = host.clone();
+        let sampling = tokio::task::spawn_blocking(move || (sample(&measured, &mut disks), disks));
+        let mut report;
+        (report, disks) = match sampling.await {
+            Ok(sampled) => sampled,
+            Err(error) => return error.try_into_panic().map_or((), |panic| std::panic::resume_unwind(panic)),
+        };
+        if tokio::net::UnixStream::connect(&host.runtime).await.is_ok() {
+            runtime_seen = Instant::now();
+        }
+        report.is_runtime_down = runtime_seen.elapsed() >= RUNTIME_GRACE;
+        let text = serde_json::to_string(&report).expect("plain data");
+        if stored.as_ref().is_none_or(|(known, read)| *known != text || read.elapsed() >= VERIFY_EVERY) {
+            let result = tokio::time::timeout(REQUEST_MAX, store(&client, &host.name, &text)).await;
+            if let Ok(Err(error)) = &result {
+                tracing::debug!(%error, "failed to report the state of this host, retrying");
+            }
+            stored = matches!(result, Ok(Ok(()))).then(|| (text, Instant::now()));
+        }
+        pause = if stored.is_some() { SAMPLE_EVERY } else { (pause * 2).min(SAMPLE_EVERY) };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+async fn store(client: &Client, node: &str, text: &str) -> Result<(), kube::Error> {
+    let present = client.get_metadata(&NODES, "", node).await?.metadata.annotations;
+    if present.get(ANNOTATION).is_some_and(|present| present == text) {
+        return Ok(());
+    }
+    let patch = json!({"metadata": {"annotations": {ANNOTATION: text}}});
+    client.patch(&NODES, ("", node, ""), PatchKind::Merge, &patch).await.map(drop)
+}
+
+/// It blocks.
+fn sample(host: &Host, disks: &mut Disks) -> NodeReport {
+    let paths = [
+        (Disk::Pods, Some(host.pods_dir.clone())),
+        (Disk::Images, host.metrics.images_dir()),
+        (Disk::Volumes, Some(api_objects::directories::ROOT.into())),
+    ];
+    let states = paths.into_iter().filter_map(|(disk, path)| Some((disk, disks.sample(disk, &path?)?)));
+    let troubles = troubles::lasting().into_iter().map(|(trouble, detail)| (format!("{trouble:?}"), detail));
+    let mut report =
+        NodeReport { disks: states.collect(), troubles: troubles.collect(), ..NodeReport::default() };
+    if let Some(dir) = &host.agent_dir {
+        report.certificate = first_certificate(dir);
+        report.has_unreadable_certificates = report.certificate.is_none();
+        report
+            .panics
+            .extend(runtime::panics::series().into_iter().map(|(component, _)| component.to_owned()));
+        report.panics.extend((!runtime::panics::set_aside().is_empty()).then(|| "service-proxy".to_owned()));
+    }
+    report
+}
+
+/// The CA is left out, because the servers report it.
+fn first_certificate(dir: &Path) -> Option<Lifetime> {
+    let all = certificates::list(dir.parent()?, Timestamp::now()).ok()?;
+    let mut own = all.iter().filter(|certificate| certificate.file.starts_with(dir));
+    own.find_map(|certificate| {
+        Some(Lifetime { renewal: certificate.next_renewal?, expires: certificate.expires })
+    })
+}

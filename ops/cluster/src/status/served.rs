@@ -1,0 +1,229 @@
+//! The findings about nodes, volumes, workloads and whatever the cluster serves. They come from objects of the API, so every
+//! server has the same ones. Only `reach` connects to nodes.
+//!
+//! Each check runs as a task of its own. A check that fails or takes too long gives an unknown finding, and hides no other.
+
+mod certificates;
+mod claims;
+mod definitions;
+mod dns;
+mod extensions;
+mod gateways;
+mod ingresses;
+mod nodes;
+mod outcome;
+mod pods;
+mod reach;
+mod services;
+mod sources;
+mod volumes;
+mod workloads;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared, join_all};
+use netproxy::troubles::{self, Trouble};
+use serde::{Deserialize, Serialize};
+
+use super::advice::Server;
+use super::catalog::Name;
+use super::finding::Finding;
+use outcome::{Outcome, capped};
+pub use outcome::{UnhealthyObject, age};
+use reach::Probes;
+pub use sources::Circumstances;
+use sources::{Gap, Sources};
+
+/// How long a status waits for a check. The check continues, and a later status uses its result.
+const WAIT_MAX: Duration = Duration::from_secs(8);
+const RUN_MAX: Duration = Duration::from_secs(60);
+/// A check that takes longer is expensive. The answers of a small cluster are always new.
+const CHEAP_MAX: Duration = Duration::from_millis(500);
+/// The result of an expensive check is reused for this many times as long as it took, so that the viewers of the page take only
+/// a share of a thread, but not for so long that a finding would come more than a minute late.
+const REUSE_FACTOR: u32 = 10;
+const REUSE_MAX: Duration = Duration::from_secs(20);
+/// How long the result of a check that is slower than [`WAIT_MAX`] stands in for the next one.
+const SLOW_REUSE_MAX: Duration = Duration::from_secs(180);
+
+type Check = for<'a> fn(&'a Sources) -> BoxFuture<'a, Checked>;
+type Checked = Result<Outcome, Gap>;
+
+const NODES: &str = "nodes";
+const RUNNING_PODS: &str = "running-pods";
+const CHECKS: [(&str, Check); 15] = [
+    (NODES, |sources| nodes::check(sources).boxed()),
+    ("leases", |sources| nodes::check_leases(sources).boxed()),
+    ("pending-pods", |sources| pods::check_pending(sources).boxed()),
+    (RUNNING_PODS, |sources| pods::check_running(sources).boxed()),
+    ("workloads", |sources| workloads::check(sources).boxed()),
+    ("volumes", |sources| volumes::check(sources).boxed()),
+    ("claims", |sources| claims::check(sources).boxed()),
+    ("services", |sources| services::check(sources).boxed()),
+    ("ingresses", |sources| ingresses::check(sources).boxed()),
+    ("gateways", |sources| gateways::check(sources).boxed()),
+    ("api-services", |sources| extensions::check_api_services(sources).boxed()),
+    ("webhooks", |sources| extensions::check_webhooks(sources).boxed()),
+    ("namespaces", |sources| extensions::check_namespaces(sources).boxed()),
+    ("definitions", |sources| definitions::check(sources).boxed()),
+    ("dns-settings", |sources| dns::check(sources).boxed()),
+];
+
+/// Runs the checks when it is asked. Clones share the results that are reused.
+#[derive(Clone, Default)]
+pub struct Inspector {
+    runs: Arc<Mutex<BTreeMap<&'static str, Runs>>>,
+    probes: Arc<Probes>,
+}
+
+/// What the checks have found.
+#[derive(Debug, Default)]
+pub struct Inspection {
+    /// `None` if the nodes were not listed.
+    pub workers: Option<Workers>,
+    /// What the API has answered in the place of the nodes.
+    pub refusal: Option<String>,
+    /// The findings of all checks.
+    pub findings: Vec<Finding>,
+}
+
+/// The nodes of a cluster, and the nodes and pods that need attention. These lists have no grace periods.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Workers {
+    /// The number of Node objects.
+    pub nodes: usize,
+    unready_nodes: Vec<UnhealthyObject>,
+    pending_pods: Vec<UnhealthyObject>,
+    /// The pods with a container that keeps failing; `None` if they were not listed in time.
+    failing_pods: Option<Vec<UnhealthyObject>>,
+}
+
+/// The run of a check that has not ended, and the last one that has succeeded.
+#[derive(Default)]
+struct Runs {
+    running: Option<Shared<BoxFuture<'static, Checked>>>,
+    last: Option<Finished>,
+}
+
+struct Finished {
+    outcome: Outcome,
+    took: Duration,
+    ended: Instant,
+}
+
+impl Inspector {
+    /// Checks the cluster through a client that may read everything.
+    pub fn inspect(&self, client: kube::Client, circumstances: Circumstances) -> BoxFuture<'_, Inspection> {
+        Box::pin(async move {
+            let sources = Arc::new(Sources::new(client, circumstances));
+            let results = join_all(CHECKS.iter().map(|(name, check)| self.result(name, *check, &sources)));
+            let probing = tokio::time::timeout(WAIT_MAX, reach::check(&sources, &self.probes));
+            let (results, probed) = tokio::join!(results, probing);
+            let named = CHECKS.iter().map(|(name, _)| *name).zip(results);
+            merged(named.chain([("node-agents", probed.unwrap_or(Err(Gap::Late)))]))
+        })
+    }
+
+    async fn result(&self, name: &'static str, check: Check, sources: &Arc<Sources>) -> Checked {
+        let running = {
+            let mut all = self.runs();
+            let runs = all.entry(name).or_default();
+            if let Some(last) = runs.last.as_ref().filter(|last| last.is_fresh()) {
+                return Ok(last.outcome.clone());
+            }
+            runs.running.get_or_insert_with(|| self.start(name, check, sources.clone())).clone()
+        };
+        tokio::time::timeout(WAIT_MAX, running).await.unwrap_or_else(|_| {
+            let all = self.runs();
+            let last = all.get(name).and_then(|runs| runs.last.as_ref());
+            last.filter(|last| last.stands_in()).map(|last| last.outcome.clone()).ok_or(Gap::Late)
+        })
+    }
+
+    /// The run ends and is recorded also if its request has given up.
+    fn start(
+        &self,
+        name: &'static str,
+        check: Check,
+        sources: Arc<Sources>,
+    ) -> Shared<BoxFuture<'static, Checked>> {
+        let inspector = self.clone();
+        let task = tokio::spawn(async move {
+            let began = Instant::now();
+            let checking =
+                runtime::panics::contained("status", name, tokio::time::timeout(RUN_MAX, check(&sources)));
+            let checked = checking.await.map_or(Err(Gap::Panicked), |ended| ended.unwrap_or(Err(Gap::Late)));
+            let finished = |outcome| Finished { outcome, took: began.elapsed(), ended: Instant::now() };
+            inspector.runs().insert(name, Runs { running: None, last: checked.clone().ok().map(finished) });
+            checked
+        });
+        task.map(|ended| ended.unwrap_or(Err(Gap::Late))).boxed().shared()
+    }
+
+    fn runs(&self) -> MutexGuard<'_, BTreeMap<&'static str, Runs>> {
+        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Finished {
+    fn is_fresh(&self) -> bool {
+        self.took > CHEAP_MAX && self.ended.elapsed() < (self.took * REUSE_FACTOR).min(REUSE_MAX)
+    }
+
+    fn stands_in(&self) -> bool {
+        self.took > WAIT_MAX / 2 && self.ended.elapsed() < SLOW_REUSE_MAX
+    }
+}
+
+/// The finding of this server about the address of `--vip`. It may have no node that could report it.
+pub(super) fn of_virtual_address(server: &Server) -> Option<Finding> {
+    let (_, detail) =
+        troubles::lasting().into_iter().find(|(trouble, _)| *trouble == Trouble::VirtualAddress)?;
+    let what = format!("the address of --vip does not work for {server}: {detail}");
+    let fix = format!("start every server with the same --vip; {}", server.log());
+    Some(server.finding(Name::VirtualAddressNotHeld, what, fix))
+}
+
+fn merged(results: impl Iterator<Item = (&'static str, Checked)>) -> Inspection {
+    let (mut inspection, mut all, mut has_failing) = (Inspection::default(), Outcome::default(), true);
+    for (name, checked) in results {
+        match checked {
+            Ok(outcome) => all.append(outcome),
+            Err(gap) => {
+                has_failing &= name != RUNNING_PODS;
+                if name == NODES && gap != Gap::Late {
+                    inspection.refusal = Some(gap.to_string());
+                }
+                all.findings.push(Finding::unchecked(name, &gap, gap.fix()));
+            }
+        }
+    }
+    let Outcome { findings, nodes, unready_nodes, pending_pods, failing_pods } = all;
+    let failing_pods = has_failing.then_some(failing_pods);
+    inspection.workers = nodes.map(|nodes| Workers { nodes, unready_nodes, pending_pods, failing_pods });
+    inspection.findings = capped(findings);
+    inspection
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::catalog::Health;
+
+    #[test]
+    fn a_check_that_was_not_made_is_unknown_and_hides_no_other() {
+        let listed = Outcome { nodes: Some(2), ..Outcome::default() };
+        let refused =
+            Gap::Refused { resource: "persistentvolumes".to_owned(), code: 500, message: "no".to_owned() };
+        let results = [(NODES, Ok(listed)), (RUNNING_PODS, Err(Gap::Late)), ("volumes", Err(refused))];
+        let Inspection { workers, refusal, findings } = merged(results.into_iter());
+        let found = Vec::from_iter(findings.iter().map(|finding| (finding.subject.as_str(), finding.health)));
+        assert_eq!(found, [("check/running-pods", Health::Unknown), ("check/volumes", Health::Unknown)]);
+        assert!(workers.is_some_and(|workers| workers.nodes == 2 && workers.failing_pods.is_none()));
+        assert_eq!(refusal, None);
+    }
+}

@@ -1,0 +1,203 @@
+//! Finds the certificates of Ingresses and Gateways that have expired, will expire soon, or cannot be used. It reads their Secrets
+//! one by one, and keeps nothing of them but their dates and hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ingress::Validity;
+use jiff::{SignedDuration, Timestamp};
+use netproxy::views::Object;
+use runtime::{Key, Metadata, Resource};
+
+use super::outcome::{About, GRACE, SHORT_GRACE, incomplete, quoted, word};
+use super::sources::{Gap, Sources, has_lasted};
+use crate::status::catalog::Name;
+use crate::status::finding::Finding;
+
+const SECRETS: Resource = Resource::namespaced("", "v1", "secrets", "Secret");
+/// Secrets for one status. Each takes a request, and the check of its key up to some milliseconds.
+const SECRETS_MAX: usize = 10_000;
+const WARNED_BEFORE: SignedDuration = SignedDuration::from_hours(14 * 24);
+/// How long an order may take without a sign of failure.
+const ORDER_GRACE: SignedDuration = SignedDuration::from_mins(2);
+const OF_ACME: [&str; 3] = ["CertificateFailed", "CertificateRefused", "CertificateDelayed"];
+
+/// A reference to a Secret with a certificate.
+pub(super) struct Use<'a> {
+    pub(super) about: About<'a>,
+    pub(super) secret: Key,
+    pub(super) hosts: Vec<&'a str>,
+    /// When the referring object was last changed.
+    pub(super) changed: Option<Timestamp>,
+    pub(super) renewer: Renewer,
+    /// Whether Kontiki serves the object. Another controller may accept other keys, and do without the Secret.
+    pub(super) is_served: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Renewer {
+    Person,
+    Acme,
+    CertManager,
+}
+
+/// What a Secret contains.
+#[derive(Default)]
+struct Content {
+    validity: Option<Validity>,
+    /// Why Kontiki's proxy cannot use it.
+    problem: Option<String>,
+    is_of_cert_manager: bool,
+}
+
+impl Renewer {
+    /// From the annotations of a Secret, or of an object that uses it.
+    pub(super) fn of(metadata: &Metadata) -> Self {
+        let is_marked = metadata.annotations.keys().any(|name| name.starts_with("cert-manager.io/"));
+        if is_marked { Self::CertManager } else { Self::Person }
+    }
+}
+
+pub(super) async fn check(sources: &Sources, uses: &[Use<'_>]) -> Vec<Finding> {
+    let (mut contents, mut findings) = (BTreeMap::new(), Vec::new());
+    let keys = BTreeSet::from_iter(uses.iter().map(|used| &used.secret));
+    for key in keys.into_iter().take(SECRETS_MAX) {
+        contents.insert(key, read(sources, key).await);
+    }
+    let cut_off = Err(Gap::CutOff { resource: "secrets".to_owned(), limit: SECRETS_MAX });
+    for used in uses {
+        match contents.get(&used.secret).unwrap_or(&cut_off) {
+            Ok(content) => {
+                findings.extend(judge(used, content, sources.now()));
+                findings.extend(of_acme(sources, used, content).await);
+            }
+            Err(gap) => {
+                let what = format!("the certificate in the Secret {} was not checked: {gap}", used.secret);
+                findings.push(incomplete(used.about.subject(), what, gap.fix()));
+            }
+        }
+    }
+    findings
+}
+
+async fn read(sources: &Sources, key: &Key) -> Result<Content, Gap> {
+    // A reference can have any text, which no Secret has as its name.
+    let is_name = [&key.namespace, &key.name].iter().all(|part| word(part) == part.as_str());
+    let secret = if is_name { sources.get::<Object>(&SECRETS, key).await? } else { None };
+    let Some(secret) = secret else {
+        return Ok(Content { problem: Some("it does not exist".to_owned()), ..Content::default() });
+    };
+    let reading = tokio::task::spawn_blocking(move || Content {
+        validity: ingress::validity(&secret),
+        problem: ingress::check_pair(&secret).err(),
+        is_of_cert_manager: Renewer::of(&secret.metadata) == Renewer::CertManager,
+    });
+    reading.await.map_err(|_| Gap::Panicked)
+}
+
+fn judge(used: &Use<'_>, content: &Content, now: Timestamp) -> Option<Finding> {
+    let Use { about, renewer, .. } = *used;
+    let secret = quoted(&used.secret.to_string());
+    let renewer = if content.is_of_cert_manager { Renewer::CertManager } else { renewer };
+    let (namespace, name) = (word(&used.secret.namespace), word(&used.secret.name));
+    let fix = match renewer {
+        Renewer::Person => format!(
+            "put a valid tls.crt and tls.key into the Secret: kubectl -n {namespace} edit secret {name}"
+        ),
+        Renewer::Acme => about.describe(),
+        Renewer::CertManager => format!("kubectl -n {namespace} describe certificates"),
+    };
+    if let Some(why) = content.problem.as_ref().filter(|_| used.is_served) {
+        let grace = if renewer == Renewer::Person { SHORT_GRACE } else { ORDER_GRACE };
+        let is_due = renewer != Renewer::Acme && has_lasted(used.changed, grace, now);
+        let state = format!("cannot use the certificate in the Secret {secret}: {}", quoted(why));
+        return is_due.then(|| about.finding(Name::ServedCertificateUnusable, state, fix));
+    }
+    let Validity { from, until, .. } = *content.validity.as_ref()?;
+    // Programs renew a certificate after two thirds of its lifetime, which may be shorter than the time of the warning.
+    let warned = match renewer {
+        Renewer::Person => WARNED_BEFORE,
+        _ => WARNED_BEFORE.min(until.duration_since(from) / 4),
+    };
+    let (name, state) = match () {
+        () if until <= now => (Name::ServedCertificateExpired, format!("expired {until:.0}")),
+        () if from.duration_since(now) > GRACE => {
+            (Name::ServedCertificateExpired, format!("is not valid before {from:.0}"))
+        }
+        () if until.duration_since(now) < warned => {
+            (Name::ServedCertificateExpiring, format!("expires {until:.0}"))
+        }
+        () => return None,
+    };
+    Some(about.finding(name, format!("has a certificate in the Secret {secret} that {state}"), fix))
+}
+
+async fn of_acme(sources: &Sources, used: &Use<'_>, content: &Content) -> Option<Finding> {
+    let due = order_due(used, content, sources.now())?;
+    let warning = sources.warning(&used.about.metadata.uid, &OF_ACME).await;
+    let grace = if warning.is_some() { GRACE } else { ORDER_GRACE };
+    let why = warning.map_or("the order has not ended".to_owned(), |warning| quoted(&warning.message));
+    has_lasted(due, grace, sources.now()).then(|| {
+        used.about.finding(
+            Name::AcmeFailing,
+            format!("gets no certificate by ACME: {why}"),
+            used.about.describe(),
+        )
+    })
+}
+
+/// `None` unless the Secret needs a certificate by ACME; then since when it does, if that is known.
+fn order_due(used: &Use<'_>, content: &Content, now: Timestamp) -> Option<Option<Timestamp>> {
+    if used.renewer != Renewer::Acme {
+        return None;
+    }
+    let covers =
+        |validity: &&Validity| used.hosts.iter().all(|host| validity.hosts.iter().any(|own| own == host));
+    let Some(Validity { from, until, .. }) =
+        content.validity.as_ref().filter(|_| content.problem.is_none()).filter(covers)
+    else {
+        return Some(used.changed);
+    };
+    let renewal = until.checked_sub(until.duration_since(*from) / 3).ok()?;
+    (renewal <= now).then_some(used.changed.max(Some(renewal)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_is_named_before_it_expires_unless_its_renewal_is_not_due() {
+        use Renewer::{Acme, CertManager, Person};
+        let (metadata, now) = (Metadata::default(), Timestamp::constant(1 << 30, 0));
+        let day = |days: i64| now + SignedDuration::from_hours(24 * days);
+        // The first and the last day of the certificate, the finding, and whether ACME should have renewed it.
+        for (renewer, from, until, expected, is_due) in [
+            (Person, -300, 15, None, false),
+            (Person, 0, 1, Some(Name::ServedCertificateExpiring), false),
+            (Person, -9, -1, Some(Name::ServedCertificateExpired), false),
+            (Person, 1, 90, Some(Name::ServedCertificateExpired), false),
+            (CertManager, -1, 1, None, false),
+            (Acme, -3, 3, None, false),
+            (Acme, -70, 20, None, true),
+            (Acme, -80, 10, Some(Name::ServedCertificateExpiring), true),
+        ] {
+            let about = About::new("ingress", &metadata);
+            let used = Use {
+                about,
+                secret: Key::default(),
+                hosts: vec!["a"],
+                changed: None,
+                renewer,
+                is_served: true,
+            };
+            let validity = Some(Validity { from: day(from), until: day(until), hosts: vec!["a".to_owned()] });
+            let content = Content { validity, ..Content::default() };
+            let found = judge(&used, &content, now).and_then(|finding| Name::of(&finding.name));
+            assert_eq!(
+                (found, order_due(&used, &content, now).is_some()),
+                (expected, is_due),
+                "{from} {until}"
+            );
+        }
+    }
+}

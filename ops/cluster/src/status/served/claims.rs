@@ -1,0 +1,71 @@
+//! Finds the claims that get no volume, and those that have lost theirs.
+
+use json_tree::Value;
+use netproxy::views::{Object, text};
+use runtime::Resource;
+
+use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, quoted};
+use super::sources::{Gap, Sources, has_lasted};
+use crate::status::catalog::Name;
+
+pub(super) const CLAIMS: Resource =
+    Resource::namespaced("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim");
+const CLASSES: Resource = Resource::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+
+pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
+    let unbound =
+        |claim: Object| (claim.status["phase"] != "Bound" && !claim.metadata.deleting()).then_some(claim);
+    let claims = sources.list(&CLAIMS, "", "", unbound).await?;
+    if claims.is_empty() {
+        return Ok(Outcome::default());
+    }
+    let (classes, mut findings) = (sources.list(&CLASSES, "", "", Some::<Value>).await?, Vec::new());
+    for claim @ Object { metadata, spec, status, .. } in &claims {
+        let about = About::new("persistentvolumeclaim", metadata);
+        if status["phase"] == "Lost" {
+            let state = format!("has lost its volume {}", quoted(text(&spec["volumeName"])));
+            findings.push(about.finding(
+                Name::ClaimLost,
+                state,
+                format!("restore the volume, or delete the claim; {}", about.describe()),
+            ));
+            continue;
+        }
+        let Some((why, is_certain)) = cause(claim, &classes) else { continue };
+        if !has_lasted(
+            metadata.creation_timestamp,
+            if is_certain { SHORT_GRACE } else { GRACE },
+            sources.now(),
+        ) {
+            continue;
+        }
+        let warning = sources.warning(&metadata.uid, &[]).await.filter(|_| !is_certain);
+        let why = warning.map_or(why.clone(), |warning| format!("{why}: {}", warning.message));
+        findings.push(about.finding(
+            Name::ClaimPending,
+            format!("is pending: {}", quoted(&why)),
+            about.describe(),
+        ));
+    }
+    Ok(Outcome::of(findings))
+}
+
+/// Why a claim is pending, and whether waiting cannot help. `None` if it only waits for its first pod.
+fn cause(Object { metadata, spec, .. }: &Object, classes: &[Value]) -> Option<(String, bool)> {
+    if let Some(volume) = spec["volumeName"].as_str().filter(|name| !name.is_empty()) {
+        return Some((format!("it cannot be bound to the volume {volume}"), false));
+    }
+    let name = metadata.annotations.get(OLD_CLASS).map_or(text(&spec["storageClassName"]), String::as_str);
+    if name.is_empty() {
+        return Some(("it has no StorageClass, and no volume fits".to_owned(), false));
+    }
+    let Some(class) = classes.iter().find(|class| class["metadata"]["name"] == name) else {
+        return Some((format!("its StorageClass {name} does not exist, and no volume fits"), true));
+    };
+    let waits = class["volumeBindingMode"] == "WaitForFirstConsumer"
+        && !metadata.annotations.contains_key(SELECTED_NODE);
+    (!waits)
+        .then(|| (format!("the provisioner {} has created no volume", text(&class["provisioner"])), false))
+}

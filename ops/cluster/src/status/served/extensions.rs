@@ -1,0 +1,126 @@
+//! Finds what keeps the API from serving requests: aggregated APIs and webhooks without their servers. It also finds the namespaces
+//! whose deletion does not end, which these often cause.
+
+use jiff::{SignedDuration, Timestamp};
+use json_tree::Value;
+use netproxy::views::{NAMESPACES, Object, items, text};
+use runtime::{Key, Metadata, Resource};
+use serde::Deserialize;
+
+use super::outcome::{About, GRACE, Outcome, quoted, word};
+use super::services::is_deserted;
+use super::sources::{Gap, Sources, condition, has_lasted, said, time};
+use crate::status::catalog::Name;
+
+const API_SERVICES: Resource = Resource::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
+const ADMISSION: &str = "admissionregistration.k8s.io";
+const CONFIGURATIONS: [Resource; 2] = [
+    Resource::cluster(ADMISSION, "v1", "validatingwebhookconfigurations", "ValidatingWebhookConfiguration"),
+    Resource::cluster(ADMISSION, "v1", "mutatingwebhookconfigurations", "MutatingWebhookConfiguration"),
+];
+/// Pods have 30 seconds to stop by default.
+const DELETION_GRACE: SignedDuration = SignedDuration::from_secs(45);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Configuration {
+    metadata: Metadata,
+    webhooks: Value,
+}
+
+pub(super) async fn check_api_services(sources: &Sources) -> Result<Outcome, Gap> {
+    let judge = |Object { metadata, spec, status, .. }| {
+        let (about, available) = (About::new("apiservice", &metadata), condition(&status, "Available"));
+        let since = metadata.creation_timestamp.max(time(&available["lastTransitionTime"]));
+        let is_due = spec["service"].is_object()
+            && available["status"] != "True"
+            && has_lasted(since, GRACE, sources.now());
+        is_due.then(|| {
+            let why = quoted(said(available).unwrap_or("its server has not been checked"));
+            let fix = format!("start its server, or if that was uninstalled: {}", about.kubectl("delete"));
+            about.finding(Name::ApiServiceUnavailable, format!("is not available: {why}"), fix)
+        })
+    };
+    Ok(Outcome::of(sources.list(&API_SERVICES, "", "", judge).await?))
+}
+
+pub(super) async fn check_webhooks(sources: &Sources) -> Result<Outcome, Gap> {
+    let mut findings = Vec::new();
+    for resource in CONFIGURATIONS {
+        let kind = resource.kind.to_lowercase();
+        for Configuration { metadata, webhooks } in
+            sources.list(&resource, "", "", Some::<Configuration>).await?
+        {
+            let about = About::new(&kind, &metadata);
+            for webhook in items(&webhooks).iter().filter(|webhook| !items(&webhook["rules"]).is_empty()) {
+                let service = &webhook["clientConfig"]["service"];
+                let Some(why) = missing_backend(sources, service, metadata.creation_timestamp).await? else {
+                    continue;
+                };
+                let (name, effect) = match webhook["failurePolicy"] == "Ignore" {
+                    true => (Name::WebhookSkipped, "pass unchecked"),
+                    false => (Name::WebhookWithoutBackend, "fail"),
+                };
+                let state = format!(
+                    "cannot call its webhook {}, so the requests for it {effect}: {why}",
+                    text(&webhook["name"])
+                );
+                let fix = format!("start its pods, or if they were uninstalled: {}", about.kubectl("delete"));
+                findings.push(about.finding(name, state, fix));
+            }
+        }
+    }
+    Ok(Outcome::of(findings))
+}
+
+/// Why the Service in the configuration of a webhook leads to no server. `created` is the time of that configuration.
+pub(super) async fn missing_backend(
+    sources: &Sources,
+    reference: &Value,
+    created: Option<Timestamp>,
+) -> Result<Option<String>, Gap> {
+    if !reference.is_object() || !has_lasted(created, GRACE, sources.now()) {
+        return Ok(None);
+    }
+    let key = Key::new(text(&reference["namespace"]), text(&reference["name"]));
+    let (port, backends) =
+        (reference["port"].as_u64().unwrap_or(443), sources.backends().await?.get(&key).copied());
+    let why = match sources.services().await?.get(&key) {
+        None => "does not exist".to_owned(),
+        Some(service) if service.spec["type"] == "ExternalName" => return Ok(None),
+        Some(service) if !items(&service.spec["ports"]).iter().any(|own| own["port"] == port) => {
+            format!("has no port {port}")
+        }
+        Some(service) if is_deserted(service, backends.unwrap_or_default(), sources.now()) => {
+            "has no ready endpoint".to_owned()
+        }
+        Some(_) => return Ok(None),
+    };
+    Ok(Some(quoted(&format!("the Service {key} {why}"))))
+}
+
+pub(super) async fn check_namespaces(sources: &Sources) -> Result<Outcome, Gap> {
+    let judge = |Object { metadata, status, .. }| {
+        has_lasted(Some(metadata.deletion_timestamp?), DELETION_GRACE, sources.now()).then(|| {
+            let obstacles =
+                items(&status["conditions"]).iter().filter(|condition| condition["status"] == "True");
+            let why = match Vec::from_iter(obstacles.filter_map(said)).join("; ") {
+                why if !why.is_empty() => why,
+                _ if !metadata.finalizers.is_empty() => {
+                    format!("it has the finalizers {}", metadata.finalizers.join(", "))
+                }
+                _ => "its pods have not ended".to_owned(),
+            };
+            let fix = format!(
+                "start the controllers of the finalizers, or remove these: kubectl describe namespace {}",
+                word(&metadata.name)
+            );
+            About::new("namespace", &metadata).finding(
+                Name::NamespaceStuck,
+                format!("is still terminating: {}", quoted(&why)),
+                fix,
+            )
+        })
+    };
+    Ok(Outcome::of(sources.list(&NAMESPACES, "", "status.phase=Terminating", judge).await?))
+}

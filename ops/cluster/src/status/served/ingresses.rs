@@ -1,0 +1,130 @@
+//! Finds the Ingresses that are not served, or not as their authors have asked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ingress::{Compiled, NOT_SERVED_SINCE};
+use jiff::Timestamp;
+use netproxy::views::{Object, items, text};
+use runtime::{Key, Resource};
+
+use super::certificates::{self, Renewer, Use};
+use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, named, quoted};
+use super::sources::{Gap, Sources, dated, has_lasted};
+use crate::status::catalog::Name;
+use crate::status::finding::Finding;
+
+const INGRESSES: Resource = Resource::namespaced("networking.k8s.io", "v1", "ingresses", "Ingress");
+const CLASSES: Resource = Resource::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass");
+
+pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
+    let mut ingresses = sources.list(&INGRESSES, "", "", dated).await?;
+    ingresses.retain(|(ingress, _)| !ingress.metadata.deleting());
+    if ingresses.is_empty() {
+        return Ok(Outcome::default());
+    }
+    let (classes, services) =
+        (sources.list(&CLASSES, "", "", Some::<Object>).await?, sources.services().await?);
+    let compiled = ingress::compiled(&runtime::Client::new(sources.client.clone())).await;
+    let compiled = compiled.map_err(|error| Gap::of("the rules of Ingresses", &error))?;
+    let served = BTreeSet::from_iter(compiled.iter().map(|compiled| compiled.ingress.clone()));
+    let (mut findings, mut uses) = (of_protection(&compiled), Vec::new());
+    for (ingress, changed) in &ingresses {
+        let is_served = served.contains(&ingress.metadata.key());
+        findings.extend(unserved(sources, (ingress, *changed), &classes, is_served).await);
+        if is_served && has_lasted(*changed, GRACE, sources.now()) {
+            findings.extend(of_backends(ingress, services));
+        }
+        uses.extend(secrets((ingress, *changed), is_served));
+    }
+    findings.extend(certificates::check(sources, &uses).await);
+    Ok(Outcome::of(findings))
+}
+
+/// `is_served` says whether Kontiki has rules for the Ingress.
+async fn unserved(
+    sources: &Sources,
+    (ingress, changed): (&Object, Option<Timestamp>),
+    classes: &[Object],
+    is_served: bool,
+) -> Option<Finding> {
+    let (about, now) = (About::new("ingress", &ingress.metadata), sources.now());
+    let has_address = !items(&ingress.status["loadBalancer"]["ingress"]).is_empty();
+    let foreign = ingress::foreign_because(ingress, classes.iter());
+    if has_address && (is_served || foreign.is_some()) {
+        return None;
+    }
+    let stopped = ingress.metadata.annotations.get(NOT_SERVED_SINCE).filter(|_| !is_served);
+    let (since, grace) = stopped.map_or((changed, GRACE), |since| (since.parse().ok(), SHORT_GRACE));
+    if !has_lasted(since, grace, now) {
+        return None;
+    }
+    let reasons = ["SyncFailed", "UnsupportedAnnotation", "AddressNotAssigned"];
+    let warning =
+        sources.warning(&ingress.metadata.uid, &reasons).await.map(|warning| warning.message.clone());
+    let is_enabled = classes.iter().any(|class| class.spec["controller"] == ingress::CONTROLLER);
+    let fix = match (&foreign, is_enabled) {
+        (Some(_), true) => format!(
+            "start that controller, or set spec.ingressClassName to kontiki: {}",
+            about.kubectl("edit")
+        ),
+        (_, false) => {
+            "install an ingress controller, or restart the servers without --disable ingress".to_owned()
+        }
+        (None, true) => about.describe(),
+    };
+    let why = foreign.or(warning).unwrap_or_else(|| match is_served {
+        true => "no load balancer has given the proxy an address".to_owned(),
+        false => "no controller has taken it".to_owned(),
+    });
+    Some(match stopped {
+        Some(_) => {
+            about.finding(Name::IngressNoLongerServed, format!("is no longer served: {}", quoted(&why)), fix)
+        }
+        None => about.finding(Name::IngressNotServed, format!("is not served: {}", quoted(&why)), fix),
+    })
+}
+
+fn of_backends(Object { metadata, spec, .. }: &Object, services: &BTreeMap<Key, Object>) -> Option<Finding> {
+    let paths = items(&spec["rules"]).iter().flat_map(|rule| items(&rule["http"]["paths"]));
+    let backends = paths.map(|path| &path["backend"]).chain([&spec["defaultBackend"]]);
+    let names = BTreeSet::from_iter(backends.filter_map(|backend| backend["service"]["name"].as_str()));
+    let missing =
+        names.into_iter().filter(|name| !services.contains_key(&Key::new(&metadata.namespace, *name)));
+    let state = format!("names Services that do not exist: {}", quoted(&named(missing.map(str::to_owned))?));
+    let about = About::new("ingress", metadata);
+    Some(about.finding(Name::IngressBackendMissing, state, about.describe()))
+}
+
+fn secrets((ingress, changed): (&Object, Option<Timestamp>), is_served: bool) -> Vec<Use<'_>> {
+    let metadata = &ingress.metadata;
+    let is_acme =
+        is_served && metadata.annotations.get("kontiki.local/acme").is_some_and(|value| value != "false");
+    let renewer = if is_acme { Renewer::Acme } else { Renewer::of(metadata) };
+    let entries = items(&ingress.spec["tls"]).iter().filter(|tls| !text(&tls["secretName"]).is_empty());
+    let uses = entries.map(|tls| Use {
+        about: About::new("ingress", metadata),
+        secret: Key::new(&metadata.namespace, text(&tls["secretName"])),
+        hosts: items(&tls["hosts"]).iter().map(text).collect(),
+        changed,
+        renewer,
+        is_served,
+    });
+    uses.collect()
+}
+
+fn of_protection(compiled: &[Compiled]) -> Vec<Finding> {
+    let names = |is_meant: fn(&Compiled) -> bool| {
+        named(compiled.iter().filter(|one| is_meant(one)).map(|one| one.ingress.to_string()))
+    };
+    let unprotected = names(|one| one.is_unprotected).map(|names| {
+        let what = format!("Ingresses are served without the protection that their annotations ask for: {names}");
+        let fix = "read docs/operate/ingress-annotations.md, then run: kontiki config set ingress-annotations=apply";
+        Finding::new(Name::IngressUnprotected, "", what, fix)
+    });
+    let closed = names(|one| one.is_closed).map(|names| {
+        let what =
+            format!("Ingresses answer 503, because an annotation or a path cannot be applied: {names}");
+        Finding::new(Name::IngressClosed, "", what, "see their events: kubectl describe ingress -A")
+    });
+    unprotected.into_iter().chain(closed).collect()
+}

@@ -1,0 +1,293 @@
+//! The findings about nodes, from their conditions, their Leases and their reports. What a node writes leads only to findings
+//! about that node.
+
+use jiff::{SignedDuration, Timestamp};
+use netproxy::troubles::Trouble;
+use netproxy::views::Object;
+
+use super::outcome::{About, GRACE, Outcome, UnhealthyObject, incomplete, named, quoted, word};
+use super::sources::{Gap, Renewal, Sources, condition, has_lasted, is_ready, said};
+use crate::clock;
+use crate::node_report::{ANNOTATION, Disk, DiskState, Lifetime, NodeReport};
+use crate::status::catalog::Name;
+use crate::status::finding::Finding;
+
+/// Three missed renewals. The node becomes NotReady 20 seconds later.
+pub(super) const SILENCE_MAX: SignedDuration = SignedDuration::from_secs(30);
+/// The time of the server has whole seconds, and a renewal may wait for some seconds before the server reads its clock.
+const SKEW_MAX: SignedDuration = SignedDuration::from_secs(8);
+/// A node writes its report at the latest 30 seconds after it has registered.
+const REPORT_GRACE: SignedDuration = SignedDuration::from_secs(45);
+/// An agent looks at its certificates every ten seconds, and a renewal may take a minute.
+const RENEWAL_GRACE: SignedDuration = SignedDuration::from_mins(2);
+
+pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
+    Ok(judge(sources.nodes().await?, sources.now()))
+}
+
+pub(super) async fn check_leases(sources: &Sources) -> Result<Outcome, Gap> {
+    // The finding about the clock of the server stands for these.
+    if !sources.circumstances.clocks_agree {
+        return Ok(Outcome::default());
+    }
+    let (nodes, renewals) = (sources.nodes().await?, sources.renewals().await?);
+    let ready = nodes.iter().filter(|node| is_ready(node));
+    Ok(Outcome::of(
+        ready.filter_map(|node| of_lease(node, *renewals.get(&node.metadata.name)?, sources.now())),
+    ))
+}
+
+fn judge(nodes: &[Object], now: Timestamp) -> Outcome {
+    let (mut outcome, mut unreported) =
+        (Outcome { nodes: Some(nodes.len()), ..Outcome::default() }, Vec::new());
+    for node in nodes {
+        let about = About::new("node", &node.metadata);
+        let is_older = |grace| has_lasted(node.metadata.creation_timestamp, grace, now);
+        if !is_ready(node) {
+            let reason = said(condition(&node.status, "Ready")).unwrap_or("no reason is reported yet");
+            outcome.unready_nodes.push(UnhealthyObject::new(&node.metadata, reason));
+            let is_starting =
+                condition(&node.status, "Ready")["reason"] == "KubeletNotReady" && !is_older(GRACE);
+            let state = format!("is not Ready: {}", quoted(reason));
+            outcome
+                .findings
+                .extend((!is_starting).then(|| about.finding(Name::NodeNotReady, state, about.describe())));
+        }
+        outcome.findings.extend(of_pressure(node));
+        match node.metadata.annotations.get(ANNOTATION).map(|text| serde_json::from_str(text)) {
+            Some(Ok(report)) => outcome.findings.extend(of_report(about, &report, now)),
+            Some(Err(_)) => {
+                let what = format!("the report of node {} cannot be read", node.metadata.name);
+                let fix = "install the version of the servers on its host";
+                outcome.findings.push(incomplete(about.subject(), what, fix));
+            }
+            None => unreported.extend(is_older(REPORT_GRACE).then(|| node.metadata.name.clone())),
+        }
+    }
+    outcome.findings.extend(named(unreported).map(|nodes| {
+        let what =
+            format!("these nodes do not report their disks, certificates, rules and nameservers: {nodes}");
+        Finding::new(
+            Name::NodeNotReporting,
+            "",
+            what,
+            "install the version of the servers on them; a kubelet never reports",
+        )
+    }));
+    outcome
+}
+
+fn of_lease(node: &Object, Renewal { claimed, stored }: Renewal, now: Timestamp) -> Option<Finding> {
+    let about = About::new("node", &node.metadata);
+    if now.duration_since(stored) >= SILENCE_MAX {
+        let state = format!("has not contacted the servers since {stored:.0}");
+        return Some(about.finding(
+            Name::NodeSilent,
+            state,
+            "start its host and its process, or repair the network to it",
+        ));
+    }
+    let ahead = claimed.duration_since(stored);
+    (ahead.abs() > SKEW_MAX).then(|| {
+        let what =
+            format!("the clock of node {} {}", node.metadata.name, clock::difference(ahead, "the servers"));
+        Finding::new(
+            Name::NodeClockSkew,
+            about.subject(),
+            what,
+            format!("on its host, {}", clock::SYNCHRONIZE),
+        )
+    })
+}
+
+fn of_pressure(node: &Object) -> Option<Finding> {
+    let kinds =
+        [("MemoryPressure", "memory"), ("DiskPressure", "disk space"), ("PIDPressure", "process ids")];
+    let short = kinds.iter().filter(|(kind, _)| condition(&node.status, kind)["status"] == "True");
+    let short = named(short.map(|(kind, resource)| format!("{resource} ({kind})")))?;
+    let about = About::new("node", &node.metadata);
+    Some(about.finding(Name::NodePressure, format!("is short of {short}, and evicts pods"), about.describe()))
+}
+
+fn of_report(about: About<'_>, report: &NodeReport, now: Timestamp) -> Vec<Finding> {
+    let mut found = of_disks(about, report);
+    found.extend(report.certificate.and_then(|lifetime| of_certificate(about, lifetime, now)));
+    found.extend(
+        report.troubles().filter_map(|(trouble, detail)| of_trouble(about, trouble, &quoted(detail))),
+    );
+    if report.is_runtime_down {
+        let fix = "on its host: systemctl restart containerd";
+        found.push(about.finding(Name::NodeRuntimeDown, "cannot connect to its container runtime", fix));
+    }
+    if let Some(components) = named(report.panics.iter().cloned()) {
+        let state = format!("has aborted work after a panic in {}", quoted(&components));
+        found.push(about.finding(
+            Name::NodePanicked,
+            state,
+            "report it with the log of its host: journalctl -u kontiki",
+        ));
+    }
+    let unmeasured =
+        report.disks.values().any(|state| *state == DiskState::Unknown).then_some("measure its disks");
+    if let Some(task) = unmeasured.or(report.has_unreadable_certificates.then_some("read its certificates")) {
+        let what = format!("node {} cannot {task}", about.metadata.name);
+        found.push(incomplete(about.subject(), what, "on its host: kontiki check"));
+    }
+    found
+}
+
+fn of_disks(about: About<'_>, report: &NodeReport) -> Vec<Finding> {
+    let disks = |state: DiskState| {
+        let uses = report.disks.iter().filter(|(_, own)| **own == state).map(|(disk, _)| match disk {
+            Disk::Pods => "pods".to_owned(),
+            Disk::Images => "images".to_owned(),
+            Disk::Volumes => "volumes".to_owned(),
+        });
+        named(uses)
+    };
+    let fix = format!(
+        "delete files on its host or enlarge the disk; these pods use it: kubectl get pods -A --field-selector spec.nodeName={}",
+        word(&about.metadata.name)
+    );
+    let states = [
+        (Name::NodeDiskFull, DiskState::Full, "is nearly full"),
+        (Name::NodeDiskFull, DiskState::WithoutInodes, "has few inodes left"),
+        (Name::NodeDiskFillingUp, DiskState::FillingUp, "is filling up, and will be full within a day"),
+    ];
+    let found = states.into_iter().filter_map(|(name, state, text)| {
+        let what = format!("the disk of node {} for {} {text}", about.metadata.name, disks(state)?);
+        Some(Finding::new(name, about.subject(), what, &fix))
+    });
+    found.collect()
+}
+
+fn of_certificate(
+    about: About<'_>,
+    Lifetime { renewal, expires }: Lifetime,
+    now: Timestamp,
+) -> Option<Finding> {
+    if expires <= now {
+        let fix = "start its agent with --join URL --token-file FILE; to get a token: kontiki token create";
+        let state = format!("has a certificate that expired {expires:.0}");
+        return Some(about.finding(Name::NodeCertificateExpired, state, fix));
+    }
+    has_lasted(Some(renewal), RENEWAL_GRACE, now).then(|| {
+        let state = format!("has not renewed a certificate that expires {expires:.0}");
+        let fix = "start its agent; if it runs, look for requests that are not approved: kubectl get csr";
+        about.finding(Name::NodeCertificateExpiring, state, fix)
+    })
+}
+
+fn of_trouble(about: About<'_>, trouble: Trouble, detail: &str) -> Option<Finding> {
+    const CHECK: &str = "on its host: kontiki check";
+    const NAMESERVERS: &str = "compare /etc/resolv.conf on its host, and the ConfigMaps kube-dns and coredns-custom, with docs/operate/dns.md";
+    let (name, state, fix) = match trouble {
+        Trouble::ServiceRules => (Name::NodeRulesRefused, "cannot apply the rules of Services", CHECK),
+        Trouble::PolicyRules => (Name::NodeRulesRefused, "cannot apply the rules of NetworkPolicies", CHECK),
+        Trouble::RejectedService => (
+            Name::NodeRulesRefused,
+            "keeps the earlier rules of a Service, because its kernel rejects the new ones",
+            "change or delete the Service; the log of the host has the reason: journalctl -u kontiki",
+        ),
+        Trouble::NameserversLost => {
+            (Name::NodeNameserversLost, "no longer gets replies from its nameservers", NAMESERVERS)
+        }
+        Trouble::NameserversSilent => {
+            (Name::NodeNameserversSilent, "gets no replies from its nameservers", NAMESERVERS)
+        }
+        Trouble::IngressPort => (
+            Name::NodeIngressPortTaken,
+            "cannot listen on a port of the ingress proxy",
+            "end the program that has the port; on its host: ss -ltnp",
+        ),
+        Trouble::Announcement => {
+            (Name::NodeAddressNotAnnounced, "cannot hold the addresses of load balancers", CHECK)
+        }
+        // Its server reports it.
+        Trouble::VirtualAddress => return None,
+    };
+    Some(about.finding(name, format!("{state}: {detail}"), fix))
+}
+
+#[cfg(test)]
+mod tests {
+    use json_tree::{Value, json};
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp::constant(86_400, 0);
+
+    fn node(seconds_old: i64, conditions: Value, report: Option<&str>) -> Object {
+        let created = NOW - SignedDuration::from_secs(seconds_old);
+        let annotations = Value::from_iter(report.map(|report| (ANNOTATION, report)));
+        let metadata = json!({"name": "n", "creationTimestamp": created, "annotations": annotations});
+        json_tree::from_value(json!({"metadata": metadata, "status": {"conditions": conditions}}))
+            .expect("a node")
+    }
+
+    fn names(node: Object) -> String {
+        let findings = judge(&[node], NOW).findings;
+        assert!(
+            findings.iter().all(|finding| ["node/n", ""].contains(&finding.subject.as_str())),
+            "{findings:?}"
+        );
+        assert!(findings.iter().all(|finding| !finding.fix.contains("evil")), "{findings:?}");
+        Vec::from_iter(findings.iter().map(|finding| finding.name.as_str())).join(" ")
+    }
+
+    #[test]
+    fn a_report_gives_findings_about_its_own_node_only() {
+        let certificate = |renewal: &str, expires: &str| {
+            format!(r#"{{"certificate":{{"renewal":"{renewal}:00:00Z","expires":"{expires}:00:00Z"}}}}"#)
+        };
+        for (report, expected) in [
+            ("{}", ""),
+            (r#"{"later":1,"troubles":{"Later":"x"}}"#, ""),
+            (r#"{"disks":{"pods":"full","volumes":"fillingUp"}}"#, "NodeDiskFull NodeDiskFillingUp"),
+            (r#"{"disks":{"images":"later"}}"#, "CheckIncomplete"),
+            (
+                r#"{"troubles":{"ServiceRules":"; evil","NameserversLost":"evil"}}"#,
+                "NodeNameserversLost NodeRulesRefused",
+            ),
+            (
+                r#"{"isRuntimeDown":true,"panics":["evil"],"subject":"node/other"}"#,
+                "NodeRuntimeDown NodePanicked",
+            ),
+            (r#"{"hasUnreadableCertificates":true}"#, "CheckIncomplete"),
+            ("evil", "CheckIncomplete"),
+            (&certificate("1970-01-03T00", "1970-01-04T00"), ""),
+            (&certificate("1970-01-01T23", "1970-01-04T00"), "NodeCertificateExpiring"),
+            (&certificate("1970-01-01T10", "1970-01-01T23"), "NodeCertificateExpired"),
+        ] {
+            assert_eq!(
+                names(node(99, json!([{"type": "Ready", "status": "True"}]), Some(report))),
+                expected,
+                "{report}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_node_that_starts_has_no_finding() {
+        let starting = json!([{"type": "Ready", "status": "False", "reason": "KubeletNotReady"}]);
+        assert_eq!(names(node(5, starting.clone(), None)), "");
+        assert_eq!(names(node(50, starting, None)), "NodeNotReady NodeNotReporting");
+        let short = json!([{"type": "Ready", "status": "True"}, {"type": "PIDPressure", "status": "True"}]);
+        assert_eq!(names(node(5, short, None)), "NodePressure");
+    }
+
+    #[test]
+    fn a_wrong_clock_is_not_taken_for_silence() {
+        for (claimed, stored, expected) in [
+            (-9, -9, None),
+            (-35, -35, Some(Name::NodeSilent)),
+            (-300, -5, Some(Name::NodeClockSkew)),
+            (20, -5, Some(Name::NodeClockSkew)),
+            (900, -35, Some(Name::NodeSilent)),
+        ] {
+            let [claimed, stored] = [claimed, stored].map(|seconds| NOW + SignedDuration::from_secs(seconds));
+            let found = of_lease(&Object::default(), Renewal { claimed, stored }, NOW);
+            assert_eq!(found.and_then(|finding| Name::of(&finding.name)), expected, "{claimed} {stored}");
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The result of a check, and the wording that all checks share.
+//!
+//! Nodes and users write the messages that findings quote, so these are cut to one short line and never appear in a fix. A name
+//! appears in a fix only if a shell reads it as one word.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use runtime::Metadata;
+use serde::{Deserialize, Serialize};
+
+use crate::status::catalog::Name;
+use crate::status::finding::Finding;
+
+/// The grace period of a state that has a stated cause, such as a pod that fits no node.
+pub(super) const SHORT_GRACE: SignedDuration = SignedDuration::from_secs(10);
+/// The grace period of a state that is normal while something starts.
+pub(super) const GRACE: SignedDuration = SignedDuration::from_secs(30);
+/// Subjects with findings of one name. A further finding counts the rest.
+const SUBJECTS_MAX: usize = 50;
+/// Items that one finding names.
+pub(super) const NAMED_MAX: usize = 10;
+const QUOTED_CHARS_MAX: usize = 400;
+
+#[derive(Clone, Default)]
+pub(super) struct Outcome {
+    pub(super) findings: Vec<Finding>,
+    pub(super) nodes: Option<usize>,
+    pub(super) unready_nodes: Vec<UnhealthyObject>,
+    pub(super) pending_pods: Vec<UnhealthyObject>,
+    pub(super) failing_pods: Vec<UnhealthyObject>,
+}
+
+/// A node that is not Ready, or a pod that is pending or keeps failing.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct UnhealthyObject {
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    namespace: String,
+    name: String,
+    reason: String,
+}
+
+/// The object that a finding is about. `kind` is its singular name in kubectl.
+#[derive(Clone, Copy)]
+pub(super) struct About<'a> {
+    pub(super) kind: &'a str,
+    pub(super) metadata: &'a Metadata,
+}
+
+impl Outcome {
+    pub(super) fn of(findings: impl IntoIterator<Item = Finding>) -> Self {
+        Self { findings: findings.into_iter().collect(), ..Self::default() }
+    }
+
+    pub(super) fn append(&mut self, other: Self) {
+        self.findings.extend(other.findings);
+        self.nodes = self.nodes.or(other.nodes);
+        self.unready_nodes.extend(other.unready_nodes);
+        self.pending_pods.extend(other.pending_pods);
+        self.failing_pods.extend(other.failing_pods);
+    }
+}
+
+impl UnhealthyObject {
+    pub(super) fn new(metadata: &Metadata, reason: &str) -> Self {
+        Self { namespace: metadata.namespace.clone(), name: metadata.name.clone(), reason: quoted(reason) }
+    }
+}
+
+impl<'a> About<'a> {
+    pub(super) fn new(kind: &'a str, metadata: &'a Metadata) -> Self {
+        Self { kind, metadata }
+    }
+
+    pub(super) fn subject(self) -> String {
+        format!("{}/{}", self.kind, self.metadata.key())
+    }
+
+    /// A finding that says `KIND NAME STATE`.
+    pub(super) fn finding(self, name: Name, state: impl AsRef<str>, fix: impl Into<String>) -> Finding {
+        let what = format!("{} {} {}", self.kind, self.metadata.key(), state.as_ref());
+        Finding::new(name, self.subject(), what, fix)
+    }
+
+    /// The command that applies a verb of kubectl to the object.
+    pub(super) fn kubectl(self, verb: &str) -> String {
+        format!("{} {verb} {} {}", self.kubectl_alone(), self.kind, word(&self.metadata.name))
+    }
+
+    /// `kubectl` with the namespace of the object.
+    pub(super) fn kubectl_alone(self) -> String {
+        match self.metadata.namespace.as_str() {
+            "" => "kubectl".to_owned(),
+            namespace => format!("kubectl -n {}", word(namespace)),
+        }
+    }
+
+    pub(super) fn describe(self) -> String {
+        self.kubectl("describe")
+    }
+}
+
+/// The finding for what could not be checked.
+pub(super) fn incomplete(subject: String, what: String, fix: impl Into<String>) -> Finding {
+    Finding::new(Name::CheckIncomplete, subject, what, fix)
+}
+
+/// Keeps the first subjects of each name, and the first findings about each of them.
+pub(super) fn capped(findings: Vec<Finding>) -> Vec<Finding> {
+    let mut by_name = BTreeMap::<String, BTreeMap<String, Vec<Finding>>>::new();
+    for finding in findings {
+        by_name
+            .entry(finding.name.clone())
+            .or_default()
+            .entry(finding.subject.clone())
+            .or_default()
+            .push(finding);
+    }
+    let mut kept = Vec::new();
+    for (name, subjects) in by_name {
+        let others = subjects.len().saturating_sub(SUBJECTS_MAX);
+        kept.extend(
+            subjects.into_values().take(SUBJECTS_MAX).flat_map(|all| all.into_iter().take(NAMED_MAX)),
+        );
+        let what = format!("{others} more findings with the name {name} are not listed");
+        let rest = Name::of(&name).filter(|_| others > 0);
+        kept.extend(rest.map(|name| Finding::new(name, "", what, "deal with the listed ones first")));
+    }
+    kept
+}
+
+/// A message of a node or a user, as one short line.
+pub(super) fn quoted(message: &str) -> String {
+    let mut chars = message.trim().chars();
+    let line = command::terminal::line(&String::from_iter(chars.by_ref().take(QUOTED_CHARS_MAX)));
+    if chars.next().is_some() { line + "…" } else { line }
+}
+
+/// A name for a command line, or a placeholder if a shell or a program could read it as something else.
+pub(super) fn word(name: &str) -> &str {
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:".contains(&byte));
+    if is_plain && name.starts_with(|first: char| first.is_ascii_alphanumeric()) { name } else { "NAME" }
+}
+
+/// The first items, and the number of the others. `None` without items.
+pub(super) fn named(items: impl IntoIterator<Item = String>) -> Option<String> {
+    let mut items = items.into_iter();
+    let first: Vec<String> = items.by_ref().take(NAMED_MAX).collect();
+    let rest = Some(items.count()).filter(|count| *count > 0).map(|count| format!(" and {count} more"));
+    (!first.is_empty()).then(|| first.join(", ") + &rest.unwrap_or_default())
+}
+
+/// The time since an instant, in one unit.
+pub fn age(since: Timestamp, now: Timestamp) -> String {
+    let seconds = now.duration_since(since).as_secs().max(0);
+    let unit = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter().find(|(size, _)| seconds >= 2 * size);
+    unit.map_or(format!("{seconds}s"), |(size, unit)| format!("{}{unit}", seconds / size))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_findings_of_one_name_are_bounded_and_the_rest_is_counted() {
+        let pods = (0..60).map(|number| Finding::new(Name::PodGated, format!("pod/a/{number:02}"), "", ""));
+        let kept = capped(pods.chain([Finding::new(Name::NodeSilent, "node/n", "", "")]).collect());
+        assert_eq!(kept.len(), SUBJECTS_MAX + 2);
+        let rest = kept.iter().find(|finding| finding.subject.is_empty()).expect("the rest");
+        assert_eq!(rest.what, "10 more findings with the name PodGated are not listed");
+    }
+
+    #[test]
+    fn foreign_text_neither_controls_a_terminal_nor_becomes_a_command() {
+        assert_eq!(quoted("a\n  next  \u{1b}[2Jb"), "a   next   [2Jb");
+        assert_eq!(quoted(&"x".repeat(5000)).chars().count(), QUOTED_CHARS_MAX + 1);
+        assert_eq!(
+            ["web-0.a", "a;b", "$(a)", "--all", ""].map(word),
+            ["web-0.a", "NAME", "NAME", "NAME", "NAME"]
+        );
+    }
+}

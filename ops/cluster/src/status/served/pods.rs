@@ -1,0 +1,251 @@
+//! Finds the pods that are pending or keep failing, and why. They belong to the users, and do not change the health.
+
+use jiff::SignedDuration;
+use json_tree::Value;
+use netproxy::views::{items, text};
+use runtime::{Metadata, Resource};
+use serde::Deserialize;
+
+use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, UnhealthyObject, quoted, word};
+use super::sources::{Gap, Sources, Warning, condition, has_lasted, said, time};
+use crate::status::catalog::Name;
+use crate::status::finding::Finding;
+
+const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
+/// The reasons of a container that only waits for its turn.
+const STARTING: [&str; 3] = ["", "ContainerCreating", "PodInitializing"];
+const OF_PULLS: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull"];
+/// The first attempts to mount a volume fail while it is being attached.
+const VOLUME_GRACE: SignedDuration = SignedDuration::from_secs(20);
+/// The grace period of a pod that shows no error.
+const START_GRACE: SignedDuration = SignedDuration::from_secs(45);
+
+/// A pod without its containers.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Pod {
+    metadata: Metadata,
+    spec: Spec,
+    status: Value,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    node_name: String,
+    scheduler_name: String,
+    scheduling_gates: Value,
+    volumes: Vec<Volume>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Volume {
+    persistent_volume_claim: Value,
+}
+
+/// Why a pod is pending.
+struct Cause {
+    name: Name,
+    reason: String,
+    fix: String,
+    grace: SignedDuration,
+}
+
+/// A container that keeps failing.
+struct Failure<'a> {
+    container: &'a str,
+    state: &'a str,
+    reason: String,
+}
+
+pub(super) async fn check_pending(sources: &Sources) -> Result<Outcome, Gap> {
+    let mut outcome = Outcome::default();
+    for pod in sources.list(&PODS, "", "status.phase=Pending", Some::<Pod>).await? {
+        let is_bound = !pod.spec.node_name.is_empty();
+        let cause = match is_bound {
+            true => on_node(&pod, sources.warning(&pod.metadata.uid, &[]).await),
+            false => unscheduled(&pod),
+        };
+        outcome.pending_pods.push(UnhealthyObject::new(&pod.metadata, &cause.reason));
+        if let Some(failing) = failing(&pod) {
+            outcome.append(failing);
+            continue;
+        }
+        let bound = time(&condition(&pod.status, "PodScheduled")["lastTransitionTime"]).filter(|_| is_bound);
+        if !pod.metadata.deleting()
+            && has_lasted(pod.metadata.creation_timestamp.max(bound), cause.grace, sources.now())
+        {
+            let state = format!("is pending: {}", quoted(&cause.reason));
+            outcome.findings.push(About::new("pod", &pod.metadata).finding(cause.name, state, cause.fix));
+        }
+    }
+    Ok(outcome)
+}
+
+/// It reads all running pods, because no selector knows the state of containers.
+pub(super) async fn check_running(sources: &Sources) -> Result<Outcome, Gap> {
+    let mut outcome = Outcome::default();
+    for failing in sources.list(&PODS, "", "status.phase=Running", |pod: Pod| failing(&pod)).await? {
+        outcome.append(failing);
+    }
+    Ok(outcome)
+}
+
+fn failing(pod: &Pod) -> Option<Outcome> {
+    let failure = failure(&pod.status).filter(|_| !pod.metadata.deleting())?;
+    let failing_pods = vec![UnhealthyObject::new(&pod.metadata, &failure.reason)];
+    Some(Outcome { failing_pods, ..Outcome::of([of_failure(pod, &failure)]) })
+}
+
+fn of_failure(pod: &Pod, Failure { container, state, reason }: &Failure<'_>) -> Finding {
+    let about = About::new("pod", &pod.metadata);
+    let (name, fix) = match *state {
+        "CrashLoopBackOff" => {
+            let (pod, container) = (word(&pod.metadata.name), word(container));
+            (Name::PodCrashLooping, format!("{} logs {pod} -c {container}", about.kubectl_alone()))
+        }
+        state if OF_PULLS.contains(&state) => (Name::PodImagePullFailing, about.describe()),
+        _ => (Name::PodNotStarting, about.describe()),
+    };
+    about.finding(name, format!("keeps failing: {}", quoted(reason)), fix)
+}
+
+fn containers(status: &Value) -> impl Iterator<Item = &Value> {
+    items(&status["initContainerStatuses"]).iter().chain(items(&status["containerStatuses"]))
+}
+
+/// Why a container of a pod keeps failing. Between two starts it is either waiting or terminated. A pending pod whose
+/// containers have never run is only pending.
+fn failure(status: &Value) -> Option<Failure<'_>> {
+    containers(status).find_map(|container| {
+        let (state, restarts) = (&container["state"], container["restartCount"].as_u64().unwrap_or(0));
+        let waiting = text(&state["waiting"]["reason"]);
+        let has_failed_again =
+            restarts > 0 && state["terminated"]["exitCode"].as_i64().is_some_and(|code| code != 0);
+        let reason = match waiting {
+            _ if has_failed_again => "CrashLoopBackOff",
+            "CrashLoopBackOff" => waiting,
+            _ if !STARTING.contains(&waiting) && status["phase"] == "Running" => waiting,
+            _ => return None,
+        };
+        let last = [&state["terminated"], &container["lastState"]["terminated"]]
+            .into_iter()
+            .find(|end| end.is_object());
+        let last = last.map(|end| format!(", last exit code {} ({})", end["exitCode"], text(&end["reason"])));
+        let name = text(&container["name"]);
+        let whole = format!("{reason} in container {name}, {restarts} restarts{}", last.unwrap_or_default());
+        Some(Failure { container: name, state: reason, reason: whole })
+    })
+}
+
+fn unscheduled(pod: &Pod) -> Cause {
+    let about = About::new("pod", &pod.metadata);
+    let gates = Vec::from_iter(items(&pod.spec.scheduling_gates).iter().map(|gate| text(&gate["name"])));
+    if !gates.is_empty() {
+        let reason = format!("it has the scheduling gates {}", gates.join(", "));
+        let fix =
+            format!("start the controller that removes them, or remove them: {}", about.kubectl("edit"));
+        return Cause { name: Name::PodGated, reason, fix, grace: SHORT_GRACE };
+    }
+    let scheduled = condition(&pod.status, "PodScheduled");
+    let Some(reason) = said(scheduled).filter(|_| scheduled["reason"] != "SchedulingGated") else {
+        let reason = format!("its scheduler {} has not looked at it", pod.spec.scheduler_name);
+        let fix = "start that scheduler, or create the pod again without spec.schedulerName".to_owned();
+        return Cause { name: Name::PodWithoutScheduler, reason, fix, grace: GRACE };
+    };
+    let claim =
+        pod.spec.volumes.iter().find_map(|volume| volume.persistent_volume_claim["claimName"].as_str());
+    let is_held =
+        ["PersistentVolume's node affinity", "VolumeBinding"].iter().any(|part| reason.contains(part));
+    let fix = match claim {
+        Some(claim) if is_held => format!(
+            "bring back or uncordon the node of its volume; a built-in one can move: kontiki volume move -n {} {}",
+            word(&pod.metadata.namespace),
+            word(claim)
+        ),
+        Some(_) if reason.contains("ersistentVolumeClaim") || reason.contains("persistentvolumeclaim") => {
+            format!("{} describe pvc", about.kubectl_alone())
+        }
+        _ if reason.contains("affinity/selector") => "kubectl get nodes --show-labels".to_owned(),
+        _ if reason.contains("Insufficient") || reason.contains("taint") => {
+            "kubectl describe nodes".to_owned()
+        }
+        _ => about.describe(),
+    };
+    // A claim is bound, and a new node loses its taint, within the longer period.
+    let grace = if reason.contains("Insufficient") { SHORT_GRACE } else { VOLUME_GRACE };
+    Cause { name: Name::PodUnschedulable, reason: reason.to_owned(), fix, grace }
+}
+
+fn on_node(pod: &Pod, warning: Option<&Warning>) -> Cause {
+    let about = About::new("pod", &pod.metadata);
+    let cause = |name, reason: String, grace| Cause { name, reason, fix: about.describe(), grace };
+    let mut states = containers(&pod.status).map(|container| &container["state"]["waiting"]);
+    if let Some(waiting) = states.find(|waiting| !STARTING.contains(&text(&waiting["reason"]))) {
+        let reason = text(&waiting["reason"]);
+        let name = if OF_PULLS.contains(&reason) { Name::PodImagePullFailing } else { Name::PodNotStarting };
+        return cause(name, format!("{reason}: {}", text(&waiting["message"])), SHORT_GRACE);
+    }
+    if let Some(running) = containers(&pod.status).find(|container| container["state"]["running"].is_object())
+    {
+        let reason = format!("it waits for its container {}", text(&running["name"]));
+        return cause(Name::PodNotStarting, reason, START_GRACE);
+    }
+    // The warnings of a pod that has its volumes and its sandbox are those of earlier attempts.
+    let is_prepared = condition(&pod.status, "PodReadyToStartContainers")["status"] == "True";
+    let Some(Warning { reason, message, .. }) =
+        warning.filter(|one| !is_prepared && one.reason != "FailedScheduling")
+    else {
+        let reason = match containers(&pod.status).next() {
+            Some(_) => "ContainerCreating".to_owned(),
+            None => format!("its node {} has not started it", pod.spec.node_name),
+        };
+        return cause(Name::PodNotStarting, reason, START_GRACE);
+    };
+    let whole = format!("{reason}: {message}");
+    if reason == "FailedAttachVolume" || message.contains("VolumeAttachment") {
+        let fix = "start the controller of its driver, or stop the other user of the volume: kubectl get volumeattachments";
+        return Cause { fix: fix.to_owned(), ..cause(Name::PodVolumeNotAttached, whole, VOLUME_GRACE) };
+    }
+    cause(
+        if reason == "FailedMount" { Name::PodVolumeNotMounted } else { Name::PodNotStarting },
+        whole,
+        VOLUME_GRACE,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use json_tree::json;
+
+    use super::*;
+
+    #[test]
+    fn a_container_fails_in_each_state_between_two_starts() {
+        let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
+        let ended = |code: u8| json!({"terminated": {"exitCode": code, "reason": "Error"}});
+        for (phase, state, restarts, reason) in [
+            ("Running", waiting("CrashLoopBackOff"), 0, Some("CrashLoopBackOff in container c, 0 restarts")),
+            ("Pending", waiting("CrashLoopBackOff"), 2, Some("CrashLoopBackOff in container c, 2 restarts")),
+            (
+                "Running",
+                ended(3),
+                4,
+                Some("CrashLoopBackOff in container c, 4 restarts, last exit code 3 (Error)"),
+            ),
+            ("Running", waiting("ImagePullBackOff"), 1, Some("ImagePullBackOff in container c, 1 restarts")),
+            ("Pending", waiting("ImagePullBackOff"), 0, None),
+            ("Running", waiting("ContainerCreating"), 1, None),
+            ("Running", ended(3), 0, None),
+            ("Running", ended(0), 2, None),
+            ("Running", json!({"running": {}}), 9, None),
+        ] {
+            for list in ["containerStatuses", "initContainerStatuses"] {
+                let status =
+                    json!({"phase": phase, list: [{"name": "c", "state": state, "restartCount": restarts}]});
+                assert_eq!(failure(&status).map(|failure| failure.reason).as_deref(), reason, "{status}");
+            }
+        }
+    }
+}

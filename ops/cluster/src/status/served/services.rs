@@ -1,0 +1,98 @@
+//! Finds the Services without ready pods, and the load balancers without their addresses.
+
+use jiff::{SignedDuration, Timestamp};
+use netproxy::model::{BALANCER_CONDITION, INGRESS_NAMESPACE};
+use netproxy::views::{Object, items, text};
+use runtime::Key;
+
+use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, quoted};
+use super::sources::{Backends, CONFIG_MAPS, Gap, Sources, condition, has_lasted, said, time};
+use crate::status::catalog::Name;
+use crate::status::finding::Finding;
+
+/// A Service whose condition became false within this time of its creation has never had an address.
+const FIRST_PLAN_MAX: SignedDuration = SignedDuration::from_secs(3);
+const POOL: &str = "kubectl -n kube-system edit configmap load-balancer";
+
+pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
+    let (services, backends, now) = (sources.services().await?, sources.backends().await?, sources.now());
+    let mut findings = Vec::new();
+    for (key, service) in services.iter().filter(|(_, service)| !service.metadata.deleting()) {
+        findings.extend(of_endpoints(service, backends.get(key).copied().unwrap_or_default(), now));
+        findings.extend(of_balancer(service, now));
+    }
+    if let Some(pool) = sources.get::<Object>(&CONFIG_MAPS, &Key::new("kube-system", "load-balancer")).await?
+        && let Err(why) = netproxy::balancer::check_pool(&pool)
+    {
+        let state = format!("cannot be used, so load balancers get no new addresses: {}", quoted(&why));
+        findings.push(About::new("configmap", &pool.metadata).finding(
+            Name::LoadBalancerPoolInvalid,
+            state,
+            POOL,
+        ));
+    }
+    Ok(Outcome::of(findings))
+}
+
+/// Whether a Service has been without ready endpoints for longer than pods usually take to start.
+pub(super) fn is_deserted(service: &Object, backends: Backends, now: Timestamp) -> bool {
+    service.spec["type"] != "ExternalName"
+        && !backends.has_ready
+        && has_lasted(service.metadata.creation_timestamp.max(backends.changed), GRACE, now)
+}
+
+fn of_endpoints(service: &Object, backends: Backends, now: Timestamp) -> Option<Finding> {
+    let selector = service.spec["selector"].as_object().filter(|labels| !labels.is_empty())?;
+    let about = About::new("service", &service.metadata);
+    is_deserted(service, backends, now).then(|| {
+        let labels = Vec::from_iter(selector.iter().map(|(name, value)| format!("{name}={}", text(value))));
+        let state =
+            format!("has no endpoints: its selector {} matches no ready pod", quoted(&labels.join(",")));
+        about.finding(
+            Name::ServiceWithoutEndpoints,
+            state,
+            format!("{} get pods --show-labels", about.kubectl_alone()),
+        )
+    })
+}
+
+fn of_balancer(Object { metadata, spec, status, .. }: &Object, now: Timestamp) -> Option<Finding> {
+    if spec["type"] != "LoadBalancer" {
+        return None;
+    }
+    let (about, own) = (About::new("service", metadata), condition(status, BALANCER_CONDITION));
+    let (addresses, since) = (items(&status["loadBalancer"]["ingress"]), time(&own["lastTransitionTime"]));
+    if !addresses.is_empty() {
+        let wanted = text(&spec["loadBalancerIP"]).parse::<std::net::IpAddr>().ok()?;
+        let is_of_nodes = own["status"] == "True" && addresses.iter().all(|entry| entry["ipMode"] == "Proxy");
+        let has_it = addresses.iter().any(|entry| text(&entry["ip"]).parse() == Ok(wanted));
+        let state = format!(
+            "has the addresses of nodes and not its loadBalancerIP {wanted}, because the cluster has no pool"
+        );
+        let fix = "create the pool as in docs/operate/load-balancers.md, or remove spec.loadBalancerIP";
+        return (is_of_nodes && !has_it).then(|| about.finding(Name::LoadBalancerAddressLost, state, fix));
+    }
+    let Some(why) = said(own).filter(|_| own["status"] == "False") else {
+        let state = "has no address: no load balancer has taken it";
+        let is_due = has_lasted(metadata.creation_timestamp, GRACE, now);
+        return is_due.then(|| about.finding(Name::LoadBalancerPending, state, about.describe()));
+    };
+    let was_assigned = since
+        .zip(metadata.creation_timestamp)
+        .is_some_and(|(since, created)| since.duration_since(created) > FIRST_PLAN_MAX);
+    let (name, state) = match () {
+        () if metadata.key() == Key::new(INGRESS_NAMESPACE, "ingress") => {
+            (Name::IngressProxyWithoutAddress, "has no address, so no Ingress has one")
+        }
+        () if was_assigned => (Name::LoadBalancerAddressLost, "has lost its address"),
+        () => (Name::LoadBalancerPending, "has no address"),
+    };
+    let fix = match text(&own["reason"]) {
+        "PoolExhausted" | "InvalidPool" | "AddressUnavailable" => POOL.to_owned(),
+        "NoNodes" => "kubectl get nodes --show-labels".to_owned(),
+        _ => "kubectl get services -A --field-selector spec.type=LoadBalancer".to_owned(),
+    };
+    // The first node of a cluster becomes Ready within the longer period.
+    let grace = if own["reason"] == "NoNodes" { GRACE } else { SHORT_GRACE };
+    has_lasted(since, grace, now).then(|| about.finding(name, format!("{state}: {}", quoted(why)), fix))
+}

@@ -1,0 +1,327 @@
+//! Reads objects for the checks, one page at a time. A list that several checks need is read once for a status.
+
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
+use json_tree::Value;
+use netproxy::views::{NODES, Object, SERVICES, SLICES, items, text};
+use runtime::{Key, Resource};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::sync::OnceCell;
+
+pub(super) const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+const EVENTS: Resource = Resource::namespaced("", "v1", "events", "Event");
+const LEASES: Resource = Resource::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
+
+const PAGE_SIZE: usize = 500;
+/// Objects in one list. Upstream supports 150,000 pods, and fewer objects of each other kind.
+const OBJECTS_MAX: usize = 200_000;
+const JSON: &str = "application/json";
+const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+
+/// What the checks need to know about the servers.
+#[derive(Clone, Copy, Debug)]
+pub struct Circumstances {
+    /// The time of the cluster.
+    pub now: Timestamp,
+    /// Whether the clocks of the servers agree. Otherwise the times in Leases would blame the wrong nodes.
+    pub clocks_agree: bool,
+    /// Whether the cluster has a schedule of backups.
+    pub has_schedule: bool,
+}
+
+/// Why a check was not made.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Gap {
+    /// The code is 0 without a response.
+    #[error("cannot read {resource}: {message}")]
+    Refused { resource: String, code: u16, message: String },
+    #[error("there are more than {limit} {resource} to read")]
+    CutOff { resource: String, limit: usize },
+    #[error("the check did not end in time")]
+    Late,
+    #[error("the check panicked")]
+    Panicked,
+}
+
+/// The objects of one status.
+pub(super) struct Sources {
+    pub(super) client: kube::Client,
+    pub(super) circumstances: Circumstances,
+    nodes: OnceCell<Result<Vec<Object>, Gap>>,
+    renewals: OnceCell<Result<BTreeMap<String, Renewal>, Gap>>,
+    services: OnceCell<Result<BTreeMap<Key, Object>, Gap>>,
+    backends: OnceCell<Result<BTreeMap<Key, Backends>, Gap>>,
+    warnings: OnceCell<Result<Warnings, Gap>>,
+}
+
+/// The last renewal of the Lease of a node, by the clock of the node and by that of the server which stored it.
+#[derive(Clone, Copy)]
+pub(super) struct Renewal {
+    pub(super) claimed: Timestamp,
+    pub(super) stored: Timestamp,
+}
+
+/// What the EndpointSlices of a Service say.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Backends {
+    pub(super) has_ready: bool,
+    pub(super) changed: Option<Timestamp>,
+}
+
+/// The warning events by the uid of their object, the latest first. Any node and many users can write an event about any object,
+/// so an event only explains what the object itself shows.
+#[derive(Default)]
+pub(super) struct Warnings(pub(super) BTreeMap<String, Vec<Warning>>);
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Warning {
+    pub(super) involved_object: Involved,
+    pub(super) reason: String,
+    pub(super) message: String,
+    last_timestamp: Option<Timestamp>,
+    event_time: Option<Timestamp>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Involved {
+    pub(super) kind: String,
+    pub(super) namespace: String,
+    pub(super) name: String,
+    uid: String,
+}
+
+#[derive(Deserialize)]
+struct Page<T> {
+    metadata: Value,
+    items: Option<Vec<T>>,
+}
+
+#[derive(Deserialize)]
+struct Slice {
+    metadata: Value,
+    endpoints: Option<Vec<Endpoint>>,
+}
+
+#[derive(Deserialize)]
+struct Endpoint {
+    #[serde(default)]
+    conditions: Value,
+}
+
+impl Gap {
+    pub(super) fn of(resource: &str, error: &kube::Error) -> Self {
+        let code = if let kube::Error::Api(status) = error { status.code } else { 0 };
+        Self::Refused { resource: resource.to_owned(), code, message: runtime::failure::message(error) }
+    }
+
+    pub(super) fn fix(&self) -> &'static str {
+        match self {
+            Self::Refused { .. } | Self::Panicked => "see the log of this server: journalctl -u kontiki",
+            Self::CutOff { .. } => "delete objects that are not needed: kontiki top objects",
+            Self::Late => "ask again; if it lasts, see what keeps the server busy: kontiki top clients",
+        }
+    }
+
+    fn is_not_found(&self) -> bool {
+        matches!(self, Self::Refused { code: 404, .. })
+    }
+}
+
+impl Sources {
+    pub(super) fn new(client: kube::Client, circumstances: Circumstances) -> Self {
+        let (nodes, renewals, services, backends, warnings) = Default::default();
+        Self { client, circumstances, nodes, renewals, services, backends, warnings }
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        self.circumstances.now
+    }
+
+    /// The nodes, without their lists of images.
+    pub(super) async fn nodes(&self) -> Result<&Vec<Object>, Gap> {
+        let slim = |mut node: Object| {
+            api_objects::tree::remove(&mut node.status, "images");
+            Some(node)
+        };
+        shared(&self.nodes, self.list(&NODES, "", "", slim)).await
+    }
+
+    /// By the name of the node.
+    pub(super) async fn renewals(&self) -> Result<&BTreeMap<String, Renewal>, Gap> {
+        let renewal = |lease: Value| {
+            let claimed = time(&lease["spec"]["renewTime"])?;
+            let entries = items(&lease["metadata"]["managedFields"]).iter();
+            let renewing = entries.filter(|entry| entry["fieldsV1"]["f:spec"]["f:renewTime"].is_object());
+            let stored = renewing.filter_map(|entry| time(&entry["time"])).max()?;
+            Some((text(&lease["metadata"]["name"]).to_owned(), Renewal { claimed, stored }))
+        };
+        let reading =
+            async { Ok(self.list(&LEASES, "kube-node-lease", "", renewal).await?.into_iter().collect()) };
+        shared(&self.renewals, reading).await
+    }
+
+    pub(super) async fn services(&self) -> Result<&BTreeMap<Key, Object>, Gap> {
+        let keyed = |mut service: Object| {
+            service.metadata.annotations.clear();
+            Some((service.metadata.key(), service))
+        };
+        shared(&self.services, async { Ok(self.list(&SERVICES, "", "", keyed).await?.into_iter().collect()) })
+            .await
+    }
+
+    /// By the key of the Service.
+    pub(super) async fn backends(&self) -> Result<&BTreeMap<Key, Backends>, Gap> {
+        let summary = |Slice { metadata, endpoints }| {
+            let name = metadata["labels"]["kubernetes.io/service-name"].as_str()?;
+            let has_ready = endpoints.iter().flatten().any(|endpoint| endpoint.conditions["ready"] != false);
+            Some((
+                Key::new(text(&metadata["namespace"]), name),
+                Backends { has_ready, changed: changed(&metadata) },
+            ))
+        };
+        let reading = async {
+            let mut all = BTreeMap::<Key, Backends>::new();
+            for (service, Backends { has_ready, changed }) in self.list(&SLICES, "", "", summary).await? {
+                let known = all.entry(service).or_default();
+                *known =
+                    Backends { has_ready: known.has_ready || has_ready, changed: known.changed.max(changed) };
+            }
+            Ok(all)
+        };
+        shared(&self.backends, reading).await
+    }
+
+    pub(super) async fn warnings(&self) -> Result<&Warnings, Gap> {
+        let reading = async {
+            let mut all = self.list(&EVENTS, "", "type=Warning", Some::<Warning>).await?;
+            all.sort_by_key(|warning| std::cmp::Reverse(warning.last_timestamp.or(warning.event_time)));
+            let mut warnings = Warnings::default();
+            for warning in all {
+                warnings.0.entry(warning.involved_object.uid.clone()).or_default().push(warning);
+            }
+            Ok(warnings)
+        };
+        shared(&self.warnings, reading).await
+    }
+
+    /// The latest warning about an object with one of these reasons, or with any if there are none. A finding does not depend on
+    /// it, so events that cannot be read count as none.
+    pub(super) async fn warning(&self, uid: &str, reasons: &[&str]) -> Option<&Warning> {
+        let mut all = self.warnings().await.ok()?.0.get(uid)?.iter();
+        all.find(|warning| reasons.is_empty() || reasons.contains(&warning.reason.as_str()))
+    }
+
+    /// `None` if the object does not exist.
+    pub(super) async fn get<T: DeserializeOwned>(
+        &self,
+        resource: &Resource,
+        key: &Key,
+    ) -> Result<Option<T>, Gap> {
+        match self.read(resource, resource.path(&key.namespace, &key.name, ""), JSON).await {
+            Err(gap) if gap.is_not_found() => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    /// What `keep` returns for the objects that a field selector matches. A kind that is not defined has no objects.
+    pub(super) async fn list<T: DeserializeOwned, U>(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        fields: &str,
+        keep: impl FnMut(T) -> Option<U>,
+    ) -> Result<Vec<U>, Gap> {
+        self.pages(resource, (namespace, fields, JSON), keep).await
+    }
+
+    /// Lists the metadata of all objects, and keeps nothing.
+    pub(super) async fn try_list(&self, resource: &Resource) -> Result<(), Gap> {
+        self.pages(resource, ("", "", METADATA), |_: IgnoredAny| None::<()>).await.map(drop)
+    }
+
+    /// Lists one object.
+    pub(super) async fn try_first(&self, resource: &Resource) -> Result<(), Gap> {
+        self.read::<IgnoredAny>(resource, resource.path("", "", "") + "?limit=1", JSON).await.map(drop)
+    }
+
+    async fn pages<T: DeserializeOwned, U>(
+        &self,
+        resource: &Resource,
+        (namespace, fields, accept): (&str, &str, &str),
+        mut keep: impl FnMut(T) -> Option<U>,
+    ) -> Result<Vec<U>, Gap> {
+        let (mut kept, mut resume, limit) = (Vec::new(), String::new(), PAGE_SIZE.to_string());
+        for _ in 0..OBJECTS_MAX / PAGE_SIZE {
+            let query = [("limit", limit.as_str()), ("fieldSelector", fields), ("continue", &resume)];
+            let path = apiserver::Client::target(&resource.path(namespace, "", ""), &query);
+            let page: Page<T> = match self.read(resource, path, accept).await {
+                Err(gap) if gap.is_not_found() => return Ok(Vec::new()),
+                page => page?,
+            };
+            kept.extend(page.items.into_iter().flatten().filter_map(&mut keep));
+            resume = text(&page.metadata["continue"]).to_owned();
+            if resume.is_empty() {
+                return Ok(kept);
+            }
+        }
+        Err(Gap::CutOff { resource: resource.plural.to_string(), limit: OBJECTS_MAX })
+    }
+
+    async fn read<T: DeserializeOwned>(
+        &self,
+        resource: &Resource,
+        path: String,
+        accept: &str,
+    ) -> Result<T, Gap> {
+        let refused = |error: kube::Error| Gap::of(&resource.plural, &error);
+        let request = http::Request::get(path).header(http::header::ACCEPT, accept).body(Vec::new());
+        let request = request.map_err(|error| refused(kube::Error::HttpError(error)))?;
+        runtime::client::decode(&self.client.request_text(request).await.map_err(refused)?).map_err(refused)
+    }
+}
+
+async fn shared<T>(
+    cell: &OnceCell<Result<T, Gap>>,
+    reading: impl Future<Output = Result<T, Gap>>,
+) -> Result<&T, Gap> {
+    cell.get_or_init(|| reading).await.as_ref().map_err(Gap::clone)
+}
+
+pub(super) fn time(value: &Value) -> Option<Timestamp> {
+    value.as_str()?.parse().ok()
+}
+
+/// When an object with this metadata was created, or last changed outside its status.
+pub(super) fn changed(metadata: &Value) -> Option<Timestamp> {
+    let entries = items(&metadata["managedFields"]).iter().filter(|entry| entry["subresource"] != "status");
+    entries.map(|entry| &entry["time"]).chain([&metadata["creationTimestamp"]]).filter_map(time).max()
+}
+
+/// An object, and the result of [`changed`] for it.
+pub(super) fn dated(object: Value) -> Option<(Object, Option<Timestamp>)> {
+    let changed = changed(&object["metadata"]);
+    Some((json_tree::from_value(object).ok()?, changed))
+}
+
+/// Whether a state that began at `since` has outlasted its grace period. One of unknown age has.
+pub(super) fn has_lasted(since: Option<Timestamp>, grace: SignedDuration, now: Timestamp) -> bool {
+    since.is_none_or(|since| now.duration_since(since) >= grace)
+}
+
+/// A condition in a status; null if it has none of this type.
+pub(super) fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
+    items(&status["conditions"]).iter().find(|condition| condition["type"] == kind).unwrap_or(&Value::Null)
+}
+
+/// The message of a condition or of a state, or else its reason.
+pub(super) fn said(condition: &Value) -> Option<&str> {
+    ["message", "reason"].into_iter().map(|field| text(&condition[field])).find(|text| !text.is_empty())
+}
+
+pub(super) fn is_ready(node: &Object) -> bool {
+    condition(&node.status, "Ready")["status"] == "True"
+}

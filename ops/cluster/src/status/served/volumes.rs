@@ -1,0 +1,300 @@
+//! Finds the volumes that need attention: those of a lost node, those without a recent backup, and those that are full or
+//! stay locked. It reads objects only, and asks no node.
+//!
+//! Volumes belong to the users of the cluster. They change its health only if they are lost, or if their backups fail.
+
+use std::collections::BTreeMap;
+
+use api_objects::copies::{self, LOCK, OVERSIZED, Place, STRAY};
+use api_objects::directories::{self, HOSTNAME, USED, annotation};
+use api_objects::node_affinity::{NodeIdentity, NodeSelector};
+use api_objects::tree::{at, str_at};
+use api_objects::volume_backups::{self, INTERVAL, SETTING, Status};
+use api_objects::volume_operations::{LABEL, Summary};
+use jiff::{SignedDuration, Timestamp};
+use json_tree::Value;
+use netproxy::views::Object;
+use runtime::{Key, Resource};
+
+use super::claims::CLAIMS;
+use super::outcome::{Outcome, age, named, quoted, word};
+use super::sources::{CONFIG_MAPS, Gap, Sources, is_ready};
+use crate::status::catalog::Name;
+use crate::status::finding::Finding;
+
+const VOLUMES: Resource = Resource::cluster("", "v1", "persistentvolumes", "PersistentVolume");
+
+/// What a backup may be late in addition to one interval, because it waits for its turn and takes time.
+const DELAY_MAX: SignedDuration = SignedDuration::from_mins(15);
+/// An operation with a lock shows a sign of life every few seconds, and another server takes it over well within this time.
+const SILENCE_MAX: SignedDuration = SignedDuration::from_mins(2);
+const LIST: &str = "kontiki volume list -A";
+
+/// The objects that decide about the findings.
+#[derive(Debug, Default)]
+struct Volumes<'a> {
+    nodes: &'a [Object],
+    /// The bound volumes.
+    bound: Vec<Value>,
+    /// The claims by their uid.
+    claims: BTreeMap<String, Value>,
+    /// The value of [`SETTING`], if the cluster has one.
+    interval: Option<String>,
+    operations: Vec<Summary>,
+}
+
+/// The nodes by their host name label.
+type Hosts<'a> = BTreeMap<&'a str, &'a Object>;
+
+pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
+    Ok(Outcome::of(Volumes::read(sources).await?.findings(sources.circumstances.has_schedule, sources.now())))
+}
+
+impl<'a> Volumes<'a> {
+    async fn read(sources: &'a Sources) -> Result<Self, Gap> {
+        let is_bound = |volume: Value| (str_at(&volume, "status.phase") == "Bound").then_some(volume);
+        let bound = sources.list(&VOLUMES, "", "", is_bound).await?;
+        let mut all = Self { nodes: sources.nodes().await?, bound, ..Self::default() };
+        if !all.bound.iter().any(directories::is_own) {
+            return Ok(all);
+        }
+        let keyed = |claim: Value| Some((str_at(&claim, "metadata.uid").to_owned(), claim));
+        all.claims = sources.list(&CLAIMS, "", "", keyed).await?.into_iter().collect();
+        let settings =
+            sources.get::<Object>(&CONFIG_MAPS, &Key::new("kube-system", apiserver::SETTINGS_NAME)).await?;
+        all.interval = settings.and_then(|mut settings| settings.data.remove(SETTING.0));
+        if all.bound.iter().any(|volume| annotation(volume, LOCK).is_some()) {
+            let client = runtime::Client::new(sources.client.clone());
+            let records =
+                client.list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)]).await;
+            let records = records.map_err(|error| Gap::of("the operations of volumes", &error))?;
+            all.operations = records.items.iter().filter_map(Summary::of).collect();
+        }
+        Ok(all)
+    }
+
+    fn findings(&self, has_schedule: bool, now: Timestamp) -> Vec<Finding> {
+        // A node can give itself the label of another. The last one counts: that with this name, or else a Ready one.
+        let mut nodes = Vec::from_iter(self.nodes);
+        nodes.sort_by_key(|node| (hostname(node) == node.metadata.name, is_ready(node)));
+        let hosts: Hosts<'_> = nodes.into_iter().map(|node| (hostname(node), node)).collect();
+        let (own, foreign): (Vec<&Value>, Vec<&Value>) =
+            self.bound.iter().partition(|volume| Place::of(volume).is_some());
+        let (served, lost): (Vec<&Value>, Vec<&Value>) = own
+            .iter()
+            .partition(|volume| hosts.get(directories::hostname(volume)).is_some_and(|node| is_ready(node)));
+        let mut found = lost_nodes(&lost, &hosts, now);
+        found.extend(self.without_node(&foreign, &hosts));
+        if has_schedule {
+            found.extend(self.of_backups(&served, now));
+        }
+        found.extend(self.of_sizes(&own));
+        found.extend(self.stray_copies());
+        found.extend(own.iter().filter_map(|volume| self.stuck(volume, now)));
+        found
+    }
+
+    /// The local volumes of other provisioners that no node can mount.
+    fn without_node(&self, volumes: &[&Value], hosts: &Hosts<'_>) -> Option<Finding> {
+        let is_stranded = |volume: &Value| {
+            let is_local = at(volume, "spec.local").or(at(volume, "spec.hostPath")).is_some();
+            let required = at(volume, "spec.nodeAffinity.required").filter(|_| is_local);
+            let selector = required.and_then(|tree| json_tree::from_value::<NodeSelector>(tree.clone()).ok());
+            // The first node that is tried usually matches.
+            let mut nodes = hosts.get(directories::hostname(volume)).copied().into_iter().chain(self.nodes);
+            selector.is_some_and(|selector| {
+                !nodes.any(|Object { metadata, .. }| {
+                    selector.matches(NodeIdentity { name: &metadata.name, labels: &metadata.labels })
+                })
+            })
+        };
+        let claims =
+            named(volumes.iter().filter(|volume| is_stranded(volume)).map(
+                |volume| match directories::hostname(volume) {
+                    "" => claim(volume),
+                    host => format!("{} (on {host})", claim(volume)),
+                },
+            ))?;
+        let fix = "let the node join again; or create the claims again, and fill them from your own copy of the files";
+        Some(Finding::new(
+            Name::LocalVolumeStranded,
+            "",
+            format!("the nodes of these local volumes are not in the cluster: {claims}"),
+            fix,
+        ))
+    }
+
+    fn of_backups(&self, volumes: &[&Value], now: Timestamp) -> Vec<Finding> {
+        let [mut failing, mut overdue, mut missing, mut exposed, mut excluded] = [const { Vec::new() }; 5];
+        for volume in volumes.iter().filter(|volume| annotation(volume, USED).is_some()) {
+            let Some(object) = self.claims.get(directories::claim_uid(volume)) else { continue };
+            let setting = self.interval.as_deref().unwrap_or(SETTING.1);
+            let Some(interval) = volume_backups::interval_of(object, setting) else {
+                let is_chosen = self.interval.is_some() || annotation(object, INTERVAL).is_some();
+                excluded.extend((!is_chosen && !volume_backups::is_ephemeral(object)).then(|| claim(volume)));
+                continue;
+            };
+            let is_late = |since: Timestamp| {
+                let twice =
+                    SignedDuration::try_from(interval.saturating_mul(2)).unwrap_or(SignedDuration::MAX);
+                now.duration_since(since) > twice.saturating_add(DELAY_MAX)
+            };
+            let Status { last, failure } = Status::of(volume);
+            exposed.extend(last.as_ref().filter(|last| last.is_on_same_host).map(|_| claim(volume)));
+            match (failure, last) {
+                (Some(failure), _) => failing.push(format!("{} ({})", claim(volume), quoted(&failure))),
+                (None, Some(last)) if is_late(last.time) => overdue.push(with_backup(volume, now)),
+                (None, None) if str_at(volume, "metadata.creationTimestamp").parse().is_ok_and(is_late) => {
+                    missing.push(claim(volume));
+                }
+                _ => {}
+            }
+        }
+        let elsewhere =
+            "use a bucket, or a directory that another host provides: kontiki backup schedule s3://BUCKET";
+        [
+            (failing, Name::VolumeBackupFailing, "the backups of these volumes fail", LIST),
+            (overdue, Name::VolumeBackupOverdue, "the backups of these volumes are overdue", LIST),
+            // The schedule may be only seconds old.
+            (missing, Name::VolumeBackupMissing, "these volumes have no backup yet", LIST),
+            (
+                exposed,
+                Name::VolumeBackupOnSameHost,
+                "the backups of these volumes are on the same host, and are no protection against its loss",
+                elsewhere,
+            ),
+            (
+                excluded,
+                Name::VolumeBackupOff,
+                "the backups do not contain the data of these volumes",
+                "kontiki config set volume-backup-interval=1h",
+            ),
+        ]
+        .into_iter()
+        .filter_map(|(claims, name, what, fix)| {
+            Some(Finding::new(name, "", format!("{what}: {}", named(claims)?), fix))
+        })
+        .collect()
+    }
+
+    fn of_sizes(&self, volumes: &[&Value]) -> Vec<Finding> {
+        let by_name: BTreeMap<&str, &Value> =
+            volumes.iter().map(|volume| (str_at(volume, "metadata.name"), *volume)).collect();
+        let (mut above, mut full) = (Vec::new(), Vec::new());
+        for node in self.nodes {
+            for (name, used) in listed(node, OVERSIZED).filter_map(|item| item.split_once('=')) {
+                let volume =
+                    by_name.get(name).filter(|volume| directories::hostname(volume) == hostname(node));
+                let Some((volume, used)) = volume.zip(used.parse::<u64>().ok()) else { continue };
+                let size = copies::bytes(volume);
+                let text =
+                    format!("{} ({} of {})", claim(volume), copies::quantity(used), copies::quantity(size));
+                // A volume that has been enlarged stays in the list until its node measures again.
+                if used > size {
+                    above.push(text);
+                } else if used >= size / 5 * 4 {
+                    full.push(text);
+                }
+            }
+        }
+        let fix = "delete files, or raise spec.resources.requests.storage of the claim";
+        [
+            (above, Name::VolumeOversized, "these volumes are directories that hold more than their size"),
+            (full, Name::VolumeNearlyFull, "these volumes are nearly full"),
+        ]
+        .into_iter()
+        .filter_map(|(claims, name, what)| {
+            Some(Finding::new(name, "", format!("{what}: {}", named(claims)?), fix))
+        })
+        .collect()
+    }
+
+    fn stray_copies(&self) -> Option<Finding> {
+        let copies = named(self.nodes.iter().flat_map(|node| {
+            listed(node, STRAY).map(|copy| format!("{} (on {})", word(copy), node.metadata.name))
+        }))?;
+        let what = format!("nodes keep copies that no volume names, and never serve them: {copies}");
+        let fix = format!(
+            "take what you need from these directories in {} of the node, and remove them",
+            directories::ROOT
+        );
+        Some(Finding::new(Name::VolumeStrayCopy, "", what, fix))
+    }
+
+    fn stuck(&self, volume: &Value, now: Timestamp) -> Option<Finding> {
+        let id = annotation(volume, LOCK)?;
+        let what = format!("the pods of the claim {} are stopped for the operation {id}", claim(volume));
+        let subject = format!("persistentvolumeclaim/{}", claim(volume));
+        let Some(operation) = self.operations.iter().find(|operation| operation.id == id) else {
+            let fix = format!("kubectl annotate pv {} {LOCK}-", word(str_at(volume, "metadata.name")));
+            return Some(Finding::new(
+                Name::VolumeOperationStuck,
+                subject,
+                format!("{what}, which does not exist"),
+                fix,
+            ));
+        };
+        let state = match operation.updated.filter(|time| now.duration_since(*time) > SILENCE_MAX) {
+            Some(time) => format!("has made no progress for {}", age(time, now)),
+            None if operation.message.is_empty() || operation.is_finished() => return None,
+            None => format!("reports: {}", quoted(&operation.message)),
+        };
+        Some(Finding::new(
+            Name::VolumeOperationStuck,
+            subject,
+            format!("{what}, which {state}"),
+            format!("wait, or run: kontiki volume cancel {}", word(id)),
+        ))
+    }
+}
+
+/// One finding for each host that does not serve its built-in volumes.
+fn lost_nodes(volumes: &[&Value], hosts: &Hosts<'_>, now: Timestamp) -> Vec<Finding> {
+    let mut lost = BTreeMap::<&str, Vec<&Value>>::new();
+    volumes.iter().for_each(|volume| lost.entry(directories::hostname(volume)).or_default().push(volume));
+    let findings = lost.iter().map(|(host, volumes)| {
+        let here = volumes.iter();
+        let claims = named(here.clone().map(|volume| with_backup(volume, now))).unwrap_or_default();
+        let (name, state) =
+            hosts.get(host).map_or((*host, "is not in the cluster"), |node| (&*node.metadata.name, "is not Ready"));
+        let fix = match here.clone().any(|volume| Status::of(volume).last.is_some()) {
+            true => format!(
+                "bring the node back; if it is lost, start the claims elsewhere from their backups: kontiki volume recover --from-node {}", word(name)
+            ),
+            false => "bring the node back; if it is lost, so is the data: delete the claims and their pods to start empty".to_owned(),
+        };
+        let what = format!("node {name} {state}, and has the volumes of these claims: {claims}");
+        Finding::new(Name::VolumeLost, format!("node/{name}"), what, fix)
+    });
+    findings.collect()
+}
+
+fn claim(volume: &Value) -> String {
+    format!("{}/{}", str_at(volume, "spec.claimRef.namespace"), str_at(volume, "spec.claimRef.name"))
+}
+
+fn with_backup(volume: &Value, now: Timestamp) -> String {
+    let backup = Status::of(volume).last.map_or("no backup".to_owned(), |last| {
+        // The volume may have been moved since.
+        let is_here = last.is_on_same_host && last.server == directories::hostname(volume);
+        let place = if is_here { ", on the same host" } else { "" };
+        format!("backup {} old{place}", age(last.time, now))
+    });
+    format!("{} ({backup})", claim(volume))
+}
+
+fn hostname(node: &Object) -> &str {
+    node.metadata.labels.get(HOSTNAME).unwrap_or(&node.metadata.name)
+}
+
+fn listed<'a>(node: &'a Object, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    node.metadata
+        .annotations
+        .get(key)
+        .into_iter()
+        .flat_map(|text| text.split(','))
+        .filter(|item| !item.is_empty())
+}
+
+#[cfg(test)]
+mod tests;

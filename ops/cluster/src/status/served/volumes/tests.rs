@@ -1,0 +1,164 @@
+//! The findings for the claim shop/data of 100Mi, whose volume is on the host `h`.
+
+use api_objects::provisioning;
+use api_objects::volume_backups::{Completed, STATUS};
+use json_tree::json;
+
+use super::*;
+
+/// The present is ten hours after the creation of the volume.
+const NOW: Timestamp = Timestamp::constant(36_000, 0);
+
+fn cluster(node: Option<(&str, Value)>) -> Volumes<'static> {
+    let claim = json!({
+        "metadata": {"namespace": "shop", "name": "data", "uid": "u"},
+        "spec": {"resources": {"requests": {"storage": "100Mi"}}},
+    });
+    let mut volume = provisioning::volume(&claim, &json!({}), "h", Some(copies::FIRST));
+    volume["metadata"]["annotations"][USED] = "yes".into();
+    volume["metadata"]["creationTimestamp"] = "1970-01-01T00:00:00Z".into();
+    let node = node.map(|(ready, annotations)| {
+        let metadata = json!({"name": "n", "labels": {HOSTNAME: "h"}, "annotations": annotations});
+        let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+        json_tree::from_value(json!({"metadata": metadata, "status": status})).expect("a node")
+    });
+    Volumes {
+        nodes: Vec::from_iter(node).leak(),
+        bound: vec![volume],
+        claims: [("u".to_owned(), claim)].into(),
+        interval: Some("1h".to_owned()),
+        operations: Vec::new(),
+    }
+}
+
+fn ready() -> Volumes<'static> {
+    cluster(Some(("True", json!({}))))
+}
+
+fn backed_up(
+    mut all: Volumes<'static>,
+    minutes: i64,
+    is_on_same_host: bool,
+    failure: Option<&str>,
+) -> Volumes<'static> {
+    let time = NOW - SignedDuration::from_mins(minutes);
+    let (destination, server) = ("/backups".to_owned(), "s".to_owned());
+    let last = Some(Completed { time, destination, server, is_on_same_host, pause_ms: 1, bytes: 1 });
+    let status = json!(Status { last, failure: failure.map(str::to_owned) });
+    all.bound[0]["metadata"]["annotations"][STATUS] = status.to_string().into();
+    all
+}
+
+/// The findings must be one that contains all texts, or none.
+#[track_caller]
+fn check(all: &Volumes<'_>, has_schedule: bool, expected: &[&str]) {
+    let found = all.findings(has_schedule, NOW);
+    assert_eq!(found.len(), usize::from(!expected.is_empty()), "{found:?}");
+    let text: String =
+        found.iter().map(|one| format!("{:?}: {} -> {}", one.health, one.what, one.fix)).collect();
+    assert!(expected.iter().all(|part| text.contains(part)), "{text}");
+}
+
+#[test]
+fn the_claims_of_a_lost_node_are_named_with_their_backups() {
+    check(
+        &cluster(None),
+        false,
+        &["Degraded: node h is not in the cluster", "shop/data (no backup)", "start empty"],
+    );
+    let silent = backed_up(cluster(Some(("Unknown", json!({})))), 12, false, Some("unreachable"));
+    check(
+        &silent,
+        true,
+        &["Degraded: node n is not Ready", "(backup 12m old)", "volume recover --from-node n"],
+    );
+    let mut many = cluster(None);
+    many.bound = vec![many.bound[0].clone(); 500];
+    check(&many, false, &["(no backup) and 490 more ->"]);
+}
+
+#[test]
+fn a_local_volume_of_another_provisioner_is_named_when_its_node_is_gone() {
+    for (mut all, expected) in [(cluster(None), &["Healthy", "shop/data (on h)"][..]), (ready(), &[])] {
+        all.bound[0]["spec"]["local"]["path"] = "/data".into();
+        check(&all, true, expected);
+    }
+}
+
+#[test]
+fn backups_count_only_with_a_schedule() {
+    let unset = Volumes { interval: None, ..ready() };
+    for (all, expected) in [
+        (backed_up(ready(), 130, false, None), &[][..]),
+        (backed_up(ready(), 140, false, None), &["Degraded", "overdue: shop/data (backup 2h old)"]),
+        (
+            backed_up(ready(), 5, false, Some("bucket is full")),
+            &["Degraded", "fail: shop/data (bucket is full)"],
+        ),
+        (backed_up(ready(), 5, true, None), &["Healthy", "no protection against its loss: shop/data"]),
+        (ready(), &["Healthy", "no backup yet"]),
+        (unset, &["Healthy", "volume-backup-interval=1h"]),
+        (Volumes { interval: Some("never".to_owned()), ..backed_up(ready(), 500, true, None) }, &[]),
+    ] {
+        check(&all, true, expected);
+        check(&all, false, &[]);
+    }
+}
+
+#[test]
+fn an_ephemeral_volume_needs_no_backup() {
+    for mut all in [ready(), Volumes { interval: None, ..ready() }] {
+        let claim = all.claims.get_mut("u").expect("the claim");
+        claim["metadata"]["ownerReferences"] = json!([{"kind": "Pod", "controller": true}]);
+        check(&all, true, &[]);
+    }
+}
+
+#[test]
+fn what_a_node_reports_is_named_by_its_claim() {
+    for (key, value, expected) in [
+        (
+            OVERSIZED,
+            format!("pvc-u={}", 200 << 20),
+            &["more than their size: shop/data (200Mi of 100Mi)"][..],
+        ),
+        (OVERSIZED, format!("pvc-u={}", 95 << 20), &["nearly full: shop/data"]),
+        (OVERSIZED, format!("pvc-u={},pvc-gone=1,x", 40 << 20), &[]),
+        (STRAY, "pvc-v_first".to_owned(), &["Healthy", "pvc-v_first (on n)"]),
+    ] {
+        check(&cluster(Some(("True", json!({key: value})))), false, expected);
+    }
+}
+
+#[test]
+fn a_lock_is_named_if_its_operation_does_not_advance() {
+    let silent = |minutes| {
+        let updated = Some(NOW - SignedDuration::from_mins(minutes));
+        vec![Summary { id: "a1".to_owned(), updated, ..Summary::default() }]
+    };
+    for (operations, expected) in [
+        (silent(1), &[][..]),
+        (silent(9), &["no progress for 9m", "kontiki volume cancel a1"]),
+        (Vec::new(), &["does not exist", "kubectl annotate pv pvc-u kontiki.local/locked-by-"]),
+    ] {
+        let mut all = Volumes { operations, ..ready() };
+        all.bound[0]["metadata"]["annotations"][LOCK] = "a1".into();
+        check(&all, false, expected);
+    }
+}
+
+#[test]
+fn a_node_cannot_make_the_volumes_of_another_look_lost() {
+    let node = |name: &str, ready: &str| {
+        let (metadata, condition) =
+            (json!({"name": name, "labels": {HOSTNAME: "h"}}), json!({"type": "Ready", "status": ready}));
+        json_tree::from_value(json!({"metadata": metadata, "status": {"conditions": [condition]}}))
+            .expect("a node")
+    };
+    check(&Volumes { nodes: &[node("h", "True"), node("z", "False")], ..ready() }, false, &[]);
+    check(
+        &Volumes { nodes: &[node("h", "False"), node("z", "True")], ..ready() },
+        false,
+        &["node h is not Ready"],
+    );
+}
