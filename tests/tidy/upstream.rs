@@ -24,6 +24,7 @@ const MIRRORS: [(&str, &[&str]); 6] = [
             "joining",
             "node_claims",
             "options",
+            "rehearsal",
             "self_repair",
             "backup_interval",
             "server_records",

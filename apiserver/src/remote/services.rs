@@ -2,6 +2,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/proxy`.
 
+use super::reach::Reach;
 use super::slice_index::{SliceIndex, is_slice_of};
 use crate::resources::catalog::Catalog;
 use crate::resources::storage::codec::Codec;
@@ -21,17 +22,40 @@ pub(crate) struct Services<'a> {
     pub(crate) catalog: &'a Catalog,
     pub(crate) seams: &'a Seams,
     pub(crate) slices: &'a SliceIndex,
+    pub(crate) reach: Reach,
 }
 
 impl Services<'_> {
+    /// Why a copy does not connect to a Service, if that leads out of the cluster.
+    pub(crate) fn refusal(&self, namespace: &str, name: &str) -> Option<&'static str> {
+        let why = self.reach.refusal()?;
+        if self.reach == Reach::Nothing {
+            return Some(why);
+        }
+        let view = self.store.view();
+        let objects = Objects { codec: self.codec, catalog: self.catalog, view: &view };
+        let service = objects.core("services", namespace, name)?;
+        let has_pod = |port: &Tree| {
+            let ready = ready_endpoints(&objects, self.slices, &service, tree::str_at(port, "name"));
+            ready.iter().flatten().any(|endpoint| is_pod(&objects, namespace, endpoint))
+        };
+        let is_inside = tree::str_at(&service, "spec.type") != "ExternalName"
+            && (!tree::entries_at(&service, "spec.selector").is_empty()
+                || tree::list_at(&service, "spec.ports").iter().any(has_pod));
+        (!is_inside).then_some(why)
+    }
+
     /// The address behind a port of a Service: its external name, or one of its endpoints.
     pub(crate) fn address(&self, namespace: &str, name: &str, port: i64) -> Result<(String, u16), String> {
+        if let Some(why) = self.refusal(namespace, name) {
+            return Err(why.to_owned());
+        }
         let view = self.store.view();
         let objects = Objects { codec: self.codec, catalog: self.catalog, view: &view };
         let service = objects.core("services", namespace, name);
         let service = service.ok_or_else(|| format!("service {} not found", quote(name)))?;
         let no_port = || format!("no service port {port} found for service {}", quote(name));
-        if tree::str_at(&service, "spec.type") == "ExternalName" {
+        if tree::str_at(&service, "spec.type") == "ExternalName" && self.reach == Reach::Anywhere {
             let number = u16::try_from(port).map_err(|_| no_port())?;
             return Ok((tree::str_at(&service, "spec.externalName").to_owned(), number));
         }
@@ -39,12 +63,13 @@ impl Services<'_> {
         let found = ports.find(|own| tree::int_at(own, "port") == Some(port)).ok_or_else(no_port)?;
         let mut ready =
             ready_endpoints(&objects, self.slices, &service, tree::str_at(found, "name")).unwrap_or_default();
+        ready.retain(|endpoint| self.reach == Reach::Anywhere || is_pod(&objects, namespace, endpoint));
         if ready.is_empty() {
             return Err(format!("no endpoints available for service {}", quote(name)));
         }
         let at = usize::try_from(self.seams.random.next() % ready.len() as u64).unwrap_or(0);
-        let Endpoint { host, port, .. } = ready.swap_remove(at);
-        Ok((host, port))
+        let Endpoint { host, port, target } = ready.swap_remove(at);
+        objects.simulation(namespace, tree::str_at(&target, "name")).map_or(Ok((host, port)), Err)
     }
 }
 
@@ -88,6 +113,18 @@ pub(crate) fn ready_endpoints(
         return objects.core("endpoints", namespace, name).map(|endpoints| of_subsets(&endpoints, port_name));
     }
     Some(read(&all))
+}
+
+/// Whether an endpoint is a pod of the namespace. Endpoints can be written by hand, and neither the proxy nor a copy of
+/// a cluster may reach other addresses.
+pub(crate) fn is_pod(objects: &Objects<'_>, namespace: &str, endpoint: &Endpoint) -> bool {
+    if tree::str_at(&endpoint.target, "namespace") != namespace {
+        return false;
+    }
+    let pod = objects.core("pods", namespace, tree::str_at(&endpoint.target, "name"));
+    pod.is_some_and(|pod| {
+        tree::list_at(&pod, "status.podIPs").iter().any(|own| tree::str_at(own, "ip") == endpoint.host)
+    })
 }
 
 /// An endpoint without the condition counts as ready.

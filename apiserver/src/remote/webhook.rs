@@ -93,6 +93,11 @@ impl Webhook {
         }
     }
 
+    /// Why a copy of a cluster does not call the webhook, if it does not.
+    pub(crate) fn refusal(&self, services: Services<'_>) -> Option<&'static str> {
+        self.service().map_or(services.reach.refusal(), |(namespace, name)| services.refusal(namespace, name))
+    }
+
     /// Posts a review and returns the body of the answer.
     pub(crate) async fn post(
         &self,
@@ -100,6 +105,9 @@ impl Webhook {
         review: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, WebhookError> {
+        if let Some(why) = self.refusal(services) {
+            return Err(WebhookError::Call(why.to_owned()));
+        }
         let https = self.https.get_or_init(|| self.connector()).as_ref().map_err(Clone::clone)?;
         let seconds = timeout.as_secs();
         let url = match &self.place {

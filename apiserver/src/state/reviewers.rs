@@ -5,7 +5,7 @@ use crate::filters::authorization::{Permissions, Snapshot};
 use crate::filters::bodies::Processors;
 use crate::filters::metrics::admission::AdmissionMetrics;
 use crate::filters::parties::party;
-use crate::remote::{Services, SliceIndex};
+use crate::remote::{Reach, Services, SliceIndex};
 use crate::resources::catalog::{Catalog, Kind};
 use crate::resources::status::ApiResult;
 use crate::resources::storage::codec::Codec;
@@ -51,6 +51,7 @@ pub(crate) struct Cluster<'a> {
     pub(crate) catalog: &'a Catalog,
     pub(crate) seams: &'a Seams,
     pub(crate) slices: &'a SliceIndex,
+    pub(crate) reach: Reach,
     pub(crate) permissions: &'a Permissions,
     pub(crate) metrics: &'a AdmissionMetrics,
     pub(crate) switches: &'a Switches,
@@ -76,6 +77,7 @@ impl<'a> Cluster<'a> {
             catalog: self.catalog,
             seams: self.seams,
             slices: self.slices,
+            reach: self.reach,
         }
     }
 

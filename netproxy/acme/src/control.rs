@@ -69,6 +69,10 @@ impl Reconcile for Controller {
         if ingresses.iter().all(|ingress| ingress.request.is_none()) {
             return Ok(Next::Change);
         }
+        if self.inputs.is_copy() {
+            self.warn(key, "CertificateRefused", "this cluster is a copy, and orders no certificates");
+            return Ok(Next::After(RECHECK));
+        }
         let Some(authority) = self.inputs.authority() else {
             self.warn(
                 key,

@@ -85,6 +85,11 @@ impl Inputs {
         Self { ingresses, held, settings, roots }
     }
 
+    /// Whether the cluster is a copy of another one, whose hosts and rate limits the orders would use.
+    pub fn is_copy(&self) -> bool {
+        self.settings.all().iter().any(|own| own.data.get("copy-of").is_some_and(|of| !of.trim().is_empty()))
+    }
+
     pub fn authority(&self) -> Option<Authority> {
         let value = |cache: &Cache<Object>, key: &str| {
             Some(cache.all().first()?.data.get(key).map_or("", |value| value.trim()).to_owned())

@@ -45,6 +45,7 @@ mod pod_resize;
 mod pod_security;
 mod policy;
 mod priority;
+mod rehearsal;
 mod resource_quota;
 mod role_escalation;
 mod rule;
@@ -130,6 +131,7 @@ impl<'a> WriteAttributes<'a> {
             catalog: &context.catalog,
             seams: &server.seams,
             slices: &server.slices,
+            reach: server.reach(),
             permissions: &server.permissions,
             metrics: &server.metrics.admission,
             switches: &server.config.switches,
@@ -361,6 +363,7 @@ pub(crate) fn mutate(review: &mut Review<'_>, object: &mut Tree, old: Option<&Tr
     review.run(Plugin::RuntimeClass, |review| runtime_class::mutate(review, object))?;
     review.change(Plugin::DefaultStorageClass, |review| storage_class::mutate(review, object));
     review.change(Plugin::PodTopologyLabels, |review| topology_labels::mutate(review, object));
+    rehearsal::mutate(review, object, old);
     Ok(())
 }
 
@@ -413,6 +416,7 @@ pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
     }
     backup_interval::validate(review, object, old)?;
     server_records::validate(review, object, old)?;
+    rehearsal::validate(review, object, old)?;
     settings::validate(review, object)
 }
 

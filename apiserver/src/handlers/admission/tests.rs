@@ -119,7 +119,7 @@ async fn start(disturbs: &'static str) -> (ApiServer, Arc<CountingReviewer>) {
     });
     let mut state = State::new(Config::new(Signer::generate()), store, Seams::system(), chain::boxed);
     state.reviewers.push(reviewer.clone());
-    let server = ApiServer { inner: Arc::new(state) };
+    let server = ApiServer { inner: Arc::new(state), epoch: None };
     server.bootstrap().await;
     assert!(reviewer.server.set(server.clone()).is_ok());
     let old = json!({"metadata": {"name": "old"}});
@@ -193,6 +193,7 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
         catalog: &catalog,
         seams: &state.seams,
         slices: &state.slices,
+        reach: state.reach(),
     };
     let host = || {
         services

@@ -34,6 +34,7 @@ pub(crate) async fn serve(context: &Context, service: &ApiService, mut request: 
     let server = &context.server;
     let services = Services {
         slices: &server.slices,
+        reach: server.reach(),
         store: &server.store,
         codec: &server.codec,
         catalog: &context.catalog,

@@ -139,6 +139,7 @@ fn cluster<'a>(state: &'a State, catalog: &'a Catalog) -> Cluster<'a> {
         catalog,
         seams: &state.seams,
         slices: &state.slices,
+        reach: state.reach(),
         permissions: &state.permissions,
         metrics: &state.metrics.admission,
         switches: &state.config.switches,

@@ -34,6 +34,8 @@ const GROUP: &str = "admissionregistration.k8s.io";
 const MUTATED: &str = "mutation.webhook.admission.k8s.io";
 /// Prefix of those about webhooks that did not answer and whose failure was ignored.
 const FAILED_OPEN: &str = "failed-open";
+/// The audit annotation of a webhook that a copy of a cluster does not call.
+const NOT_CALLED: &str = "not-called";
 
 /// The webhooks of a cluster.
 pub(crate) struct Webhooks {
@@ -179,6 +181,11 @@ impl Call<'_> {
                 let name = form::name(write, object);
                 return Err(ApiError::forbidden(&write.target.kind.group_resource, name, why.to_string()));
             }
+        }
+        if let Some(why) = hook.client.refusal(write.target.cluster.services()) {
+            write.notes.warn(&format!("the webhook {} was not called: {why}", quote(&hook.name)));
+            write.notes.annotate(&format!("{}/{NOT_CALLED}", hook.name), why);
+            return Ok(CallOutcome::Skipped);
         }
         if write.dry_run && !hook.supports_dry_run {
             let text = format!("admission webhook {} does not support dry run", quote(&hook.name));

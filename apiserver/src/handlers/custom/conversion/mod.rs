@@ -75,6 +75,7 @@ impl Converter {
             catalog: &catalog,
             seams: &server.seams,
             slices: &server.slices,
+            reach: server.reach(),
         };
         let answer = self.webhook.post(services, body, TIMEOUT).await.map_err(|error| error.to_string());
         let answer = answer.and_then(|answer| review::read(&answer, self.version, &uid));

@@ -100,6 +100,7 @@ async fn condition(server: &Arc<State>, service: &ApiService, remote: &Aggregate
         catalog: &catalog,
         seams: &server.seams,
         slices: &server.slices,
+        reach: server.reach(),
     };
     let failed = |why: String| Condition::new("False", "FailedDiscoveryCheck", why);
     let address = match services.address(&remote.namespace, &remote.service, remote.port) {

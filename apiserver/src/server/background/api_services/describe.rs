@@ -91,6 +91,7 @@ fn place<'r>(
         catalog: &catalog,
         seams: &server.seams,
         slices: &server.slices,
+        reach: server.reach(),
     };
     let address = services.address(&remote.namespace, &remote.service, remote.port)?;
     Ok((remote.backend.as_ref().map_err(Clone::clone)?, address))

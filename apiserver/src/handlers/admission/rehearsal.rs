@@ -1,0 +1,92 @@
+//! Keeps a copy of a cluster away from what belongs to the original, when a chart or a GitOps controller writes the original's
+//! objects again. `api_objects::rehearsal` has the rules. This plugin also protects the setting that marks the copy.
+
+use super::{Operation, Review};
+use crate::remote::Reach;
+use crate::resources::settings::NAME;
+use crate::resources::status::{ApiError, ApiResult};
+use access::rbac::Attributes;
+use api_objects::rehearsal::{self, ALLOW, SETTING};
+use kinds::{Subresource, tree};
+use mvcc::Feature;
+use schema::Tree;
+
+/// The resources in which a changed field is immutable. An object that was stored without the change stays as it is.
+const IMMUTABLE: [&str; 2] = ["services", "storageclasses.storage.k8s.io"];
+
+pub(super) fn mutate(review: &Review<'_>, object: &mut Tree, old: Option<&Tree>) {
+    if review.context.server.reach() == Reach::Anywhere
+        || review.sub != Subresource::None
+        || review.operation == Operation::Delete
+    {
+        return;
+    }
+    let resource = &*review.kind.stored_as;
+    let is_unconfined = |old: &Tree| !rehearsal::confine(resource, &mut old.clone()).is_empty();
+    if is_allowed(review, object) || (IMMUTABLE.contains(&resource) && old.is_some_and(is_unconfined)) {
+        return;
+    }
+    for change in rehearsal::confine(resource, object) {
+        let name = tree::str_at(object, "metadata.name");
+        review.context.warnings.add(format!("this cluster is a copy: {resource}/{name} {change}"));
+    }
+}
+
+pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    let name = tree::str_at(old.unwrap_or(object), "metadata.name");
+    let forbidden = |why: String| ApiError::forbidden(&review.kind.group_resource, name, why);
+    if review.is_core("configmaps") && review.context.namespace() == "kube-system" && name == NAME {
+        return refusal_of_mark(review, object, old).map_or(Ok(()), |why| Err(forbidden(why)));
+    }
+    let (reach, resource) = (review.context.server.reach(), &*review.kind.stored_as);
+    if reach == Reach::Anywhere
+        || review.operation != Operation::Create
+        || review.sub != Subresource::None
+        // No container runs on a simulated node.
+        || (reach == Reach::Nothing && resource == "pods")
+    {
+        return Ok(());
+    }
+    let Some(why) = rehearsal::refusal(resource, object) else { return Ok(()) };
+    let fix = match resource {
+        "configmaps" => "only a cluster that is no copy can have it".to_owned(),
+        _ if is_allowed(review, object) => return Ok(()),
+        _ if review.kind.resource.namespaced => {
+            format!("to allow it, annotate it or its namespace with {ALLOW}=true")
+        }
+        _ => format!("to allow it, annotate it with {ALLOW}=true"),
+    };
+    Err(forbidden(format!(
+        "this cluster is a copy, and the object {why}, which may affect the original; {fix}"
+    )))
+}
+
+fn is_allowed(review: &Review<'_>, object: &Tree) -> bool {
+    let namespace = || review.objects().core("namespaces", "", review.context.namespace());
+    rehearsal::is_allowed(object)
+        || (review.kind.resource.namespaced && namespace().is_some_and(|found| rehearsal::is_allowed(&found)))
+}
+
+/// A write that merely lacks the mark, such as that of the original's settings, does not remove it. The mark switches backups and
+/// webhooks off, so a change needs every permission.
+fn refusal_of_mark(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> Option<String> {
+    let before = old.and_then(|old| old["data"][SETTING].as_str()).unwrap_or_default().trim();
+    let after = object["data"][SETTING].as_str().filter(|_| review.operation != Operation::Delete);
+    if after.unwrap_or_default().trim() == before {
+        return None;
+    }
+    let (server, everything) = (&review.context.server, Attributes::resource("*", "*", "*"));
+    if after.is_none() {
+        Some(format!(
+            "the setting {SETTING} marks this cluster as a copy; to let it act outside itself, run: kontiki config set {SETTING}="
+        ))
+    } else if !server.permissions().authorizer().authorize(&review.context.user, &everything).is_allowed() {
+        Some(format!("a change of the setting {SETTING} needs all permissions in the cluster"))
+    } else if before.is_empty() && server.config.has_real_nodes && !server.store.has(Feature::VolumeCopies) {
+        Some(format!(
+            "servers of the previous version would not apply {SETTING}; first run `kontiki upgrade commit`"
+        ))
+    } else {
+        None
+    }
+}
