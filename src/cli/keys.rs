@@ -85,6 +85,12 @@ impl Keys {
         self.0.get(VOLUME_PASSWORD).map(|text| Password::new(text))
     }
 
+    /// The ranges and the domain of the cluster.
+    pub(super) fn cluster(&self) -> Result<ClusterSettings, Failure> {
+        serde_json::from_str(&self.0[cluster::FILE])
+            .step(&format!("cannot use {} of the keys", cluster::FILE))
+    }
+
     pub(super) fn keyring(&self) -> Result<Keyring, Failure> {
         Ok(KeyFile::unlock(&self.0[FILES[0]], None)?.keyring)
     }

@@ -1,5 +1,6 @@
 //! `kontiki local`: the commands for clusters on this machine.
 
+mod create;
 mod host;
 
 use clap::{Args, Subcommand};
@@ -13,7 +14,7 @@ use super::member::Output;
 #[derive(Debug, Subcommand)]
 pub(super) enum Local {
     /// Create a cluster, or start it if it exists and is stopped. A running cluster publishes the given ports.
-    Create(kontiki_local::Create),
+    Create(create::CreateFlags),
     /// Start a stopped cluster with the settings that it had, and with those that are given.
     Start(kontiki_local::Start),
     /// Stop the kontiki process of a cluster; its containers keep running.

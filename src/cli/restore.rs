@@ -2,9 +2,9 @@
 
 mod report;
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use api_objects::directories::ROOT;
 use clap::{ArgGroup, Args};
 use command::failure::{Code, Failure};
 use command::process::run;
@@ -12,25 +12,30 @@ use command::progress::Progress;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::json;
 use kontiki_backup::folder::LoadedState;
-use kontiki_backup::history;
 use kontiki_backup::moment::Moment;
 use kontiki_backup::request::{Report, Request, RestoreReport};
 use kontiki_backup::selection::Selection;
 use kontiki_cluster::data_dir;
 use kontiki_cluster::peers::FOUNDER;
-use kontiki_volumes::inventory::{State, Volume};
+use kontiki_cluster::rehearsal::effects;
+use kontiki_volumes::inventory::Volume;
 use kontiki_volumes::operations::objects::{CLAIMS, VOLUMES};
 use kontiki_volumes::operations::record::{Kind, Record};
-use kontiki_volumes::operations::restored::{Restored, VolumeRestore};
+use kontiki_volumes::operations::restored::Restored;
 
 use super::backup::{CommandOutput, directory};
-use super::keys::Keys;
 use super::member::{Connection, Output};
+use super::rehearsal::{Source, Volumes, create_server_dir, data_time, destination, listed};
 use super::volume;
 use report::report;
 
 /// The default of `--wait-for-nodes`.
 const NODE_WAIT: SignedDuration = SignedDuration::from_mins(2);
+/// The directory in which a node has a folder for each of its pods.
+const PODS_DIR: &str = "/var/lib/kubelet/pods";
+/// The last warning of a restored cluster, and of a copy.
+const SAME_CLUSTER: &str = "namespaces/kube-system identifies the original: this cluster has its credentials, connects to its nodes, and runs its pods with their passwords; if the original still runs, restore with --copy";
+const OPEN_NETWORK: &str = "pods/* have the passwords of the original, and can connect to everything that their hosts reach; block that in a firewall before you start the server, or use `kontiki local create --from`";
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("what").required(true).multiple(true).args(["object", "namespace", "cluster"])))]
@@ -44,6 +49,9 @@ pub(super) struct Restore {
     /// Create the data of a new first server in --data-dir, after all servers were lost or stopped.
     #[arg(long, conflicts_with_all = ["object", "namespace"], requires_all = ["from", "keys"])]
     cluster: bool,
+    /// Create a copy for a rehearsal, with its own credentials and without the schedule, the addresses and the storage of the original.
+    #[arg(long, conflicts_with_all = ["object", "namespace"], requires = "cluster")]
+    copy: bool,
     /// The file from `kontiki backup export-keys`.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["object", "namespace"])]
     keys: Option<PathBuf>,
@@ -85,7 +93,7 @@ fn object(text: &str) -> Result<(String, String), &'static str> {
 impl Restore {
     pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
         match (&self.from, &self.keys) {
-            (Some(from), Some(keys)) => self.print(self.whole(from, &Keys::read(keys)?)?),
+            (Some(from), Some(keys)) => self.print(self.whole(from, keys)?),
             _ if self.volumes => run(self.with_data(progress)),
             _ => run(self.objects()).and_then(|restored| self.print((json!(restored), report(&restored)))),
         }
@@ -134,7 +142,7 @@ impl Restore {
             }
         };
         let (asked, restored) = (Timestamp::now(), self.objects().await?);
-        let at = Some(self.data_time(restored.time, asked)).filter(|_| self.at != Moment::Latest);
+        let at = Some(data_time(self.at, restored.time, asked)).filter(|_| self.at != Moment::Latest);
         let request = Record {
             at,
             destination,
@@ -157,76 +165,93 @@ impl Restore {
         self.print((json, lines.join("\n"))).and(ended?.result())
     }
 
-    /// The time up to which backups of volumes count, for a state of the objects that was recorded at `recorded`.
-    fn data_time(&self, recorded: Timestamp, now: Timestamp) -> Timestamp {
-        match self.at {
-            Moment::Latest => now,
-            Moment::Time(time) => time,
-            Moment::Revision(_) => recorded,
-        }
-    }
-
-    /// The directory gets its name only when it is complete.
-    fn whole(&self, from: &Path, keys: &Keys) -> CommandOutput {
-        let parent = &self.connection.new_server_dir()?;
-        let (dir, unfinished) = (parent.join("server"), parent.join("server.restoring"));
+    /// Creates the data of a first server.
+    fn whole(&self, from: &Path, keys: &Path) -> CommandOutput {
+        let dir = self.connection.new_server_dir()?.join("server");
         if dir.exists() && !self.dry_run {
-            let fix =
-                format!("stop all servers of the cluster, and move it away: mv {0} {0}.old", dir.display());
+            let fix = match self.copy {
+                true => "restore the copy on another host, or use `kontiki local create --from`".to_owned(),
+                false => {
+                    format!(
+                        "stop all servers of the cluster, and move it away: mv {0} {0}.old",
+                        dir.display()
+                    )
+                }
+            };
             return Err(Failure::new(Code::Conflict, format!("{} exists", dir.display()))
                 .why("a restore never replaces the data of a server")
                 .fix(fix));
         }
-        let (LoadedState { state, time }, highest) = history::load(from, None, self.at)?;
-        keys.check(state.view())?;
+        let source = Source::read(from, self.at, Some(keys))?;
+        if self.copy { self.as_copy(&source, &dir) } else { self.as_original(&source, &dir) }
+    }
+
+    fn as_original(&self, source: &Source, dir: &Path) -> CommandOutput {
+        let Source { loaded: LoadedState { state, time }, highest, keys, .. } = source;
         let (revision, objects) = (state.view().revision().0, state.view().len());
-        let volumes = Volume::all(&State::new(state.view().clone(), Some(keys.keyring()?.into()))).count();
-        let mut text = format!("revision {revision} of {time:.0} has {objects} objects");
+        let (volumes, wait) = (Volume::all(&source.state).count(), self.wait_for_nodes.unwrap_or(NODE_WAIT));
+        let mut warnings = effects(source.original());
+        warnings.extend(source.revived());
+        warnings.push(SAME_CLUSTER.to_owned());
+        let mut text = format!("revision {revision} of {time:.0} has {objects} objects{}", listed(&warnings));
         if !self.dry_run {
-            let failed =
-                |error: std::io::Error| data_dir::explained(parent, "cannot write the restored data", &error);
-            // What an interrupted attempt has left.
-            unfinished.exists().then(|| std::fs::remove_dir_all(&unfinished)).transpose().map_err(failed)?;
-            std::fs::create_dir_all(parent)
-                .and_then(|()| std::fs::DirBuilder::new().mode(0o700).create(&unfinished))
-                .map_err(failed)?;
-            keys.install(&unfinished)?;
-            // Clients may have seen the revisions of any history in the directory.
-            let first = state.advanced(highest).create_cluster(&unfinished, FOUNDER).map_err(failed)?;
-            let volumes = self.volumes.then(|| VolumeRestore {
-                at: self.data_time(time, Timestamp::now()),
-                destination: destination(from),
-                wait: self.wait_for_nodes.unwrap_or(NODE_WAIT),
-            });
-            Restored { revision: first.0, volumes }.leave(&unfinished)?;
-            std::fs::rename(&unfinished, &dir)
-                .and_then(|()| std::fs::File::open(parent)?.sync_all())
-                .map_err(failed)?;
+            create_server_dir(dir, |dir| {
+                keys.iter().try_for_each(|keys| keys.install(dir))?;
+                // Clients may have seen the revisions of any history in the directory.
+                let first = state
+                    .advanced(*highest)
+                    .create_cluster(dir, FOUNDER)
+                    .map_err(|error| data_dir::explained(dir, "cannot write the restored data", &error))?;
+                let volumes = self.volumes.then(|| source.volume_restore(wait));
+                Restored { revision: first.0, volumes }.leave(dir)
+            })?;
             text += &format!(
                 "\nrestored to {}; start this server without --join, and let the others join it without their data",
                 dir.display()
             );
         }
-        match (volumes, self.volumes) {
-            (0, _) => {}
-            (_, true) => {
-                text += &format!(
-                    "\nthe server restores the data in the volumes ({volumes}) when it starts, and waits {:#} for their nodes; follow it with: kontiki volume wait",
-                    self.wait_for_nodes.unwrap_or(NODE_WAIT)
-                )
-            }
-            (_, false) => {
-                text += &format!(
-                    "\nthe data in the volumes ({volumes}) stays as it is on their nodes; --volumes restores it too"
-                )
-            }
+        text += &match (volumes, self.volumes) {
+            (0, _) => String::new(),
+            (_, true) => format!(
+                "\nthe server restores the data in the volumes ({volumes}) when it starts, and waits {wait:#} for their nodes; follow it with: kontiki volume wait"
+            ),
+            (_, false) => format!(
+                "\nthe data in the volumes ({volumes}) stays as it is on their nodes; --volumes restores it too"
+            ),
+        };
+        let json = json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes, "warnings": warnings});
+        Ok((json, text))
+    }
+
+    fn as_copy(&self, source: &Source, dir: &Path) -> CommandOutput {
+        check_host(source)?;
+        let wait = self.wait_for_nodes.unwrap_or_default();
+        let rehearsal = source.copy(if self.volumes { Volumes::Restored(wait) } else { Volumes::Empty })?;
+        let (mut warnings, volumes) = (rehearsal.copy.changes.clone(), rehearsal.copy.volumes);
+        warnings.push(OPEN_NETWORK.to_owned());
+        let (revision, time, objects) =
+            (source.state.revision().0, source.loaded.time, rehearsal.copy.objects());
+        let mut text = rehearsal.summary.clone() + &listed(&warnings);
+        if !self.dry_run {
+            create_server_dir(dir, |dir| rehearsal.write(dir))?;
+            text += &format!("\nrestored to {}; start this server without --join", dir.display());
         }
-        Ok((json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes}), text))
+        if volumes > 0 {
+            text += &format!(
+                "\nthe server restores the data in the volumes ({volumes}) when it starts; follow it with: kontiki volume wait"
+            );
+        }
+        let json = json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes, "warnings": warnings});
+        Ok((json, text))
     }
 }
 
-/// The directory of the backups, also if `--from` names one of them.
-fn destination(from: &Path) -> PathBuf {
-    let is_one = from.extension().is_some_and(|end| end == "json") && !from.is_dir();
-    from.parent().filter(|_| is_one).unwrap_or(from).to_owned()
+/// Refuses a copy on a node of the original. Its node agent would take the pods and the volumes there for its own.
+fn check_host(source: &Source) -> Result<(), Failure> {
+    let volumes = Volume::all(&source.state).map(|volume| Path::new(ROOT).join(volume.place.directory()));
+    let pods = source.state.list("pods", None, None).map(|pod| Path::new(PODS_DIR).join(&*pod.object.uid));
+    let Some(path) = volumes.chain(pods).find(|path| path.exists()) else { return Ok(()) };
+    Err(Failure::new(Code::Conflict, "cannot restore a copy on a node of its original")
+        .why(format!("the node of the copy would use or remove {}", path.display()))
+        .fix("restore it on another host, or use `kontiki local create --from` or `kontiki dev --from`"))
 }

@@ -2,6 +2,7 @@
 
 mod ended;
 mod list;
+mod restored;
 mod session;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use json_tree::{Value, json};
 use kontiki_volumes::operations::claims_on;
 use kontiki_volumes::operations::objects::{CLAIMS, NODES, Objects as _, VOLUMES};
 use kontiki_volumes::operations::record::{Kind, Record};
+pub(super) use restored::follow_restore;
 pub(super) use session::Session;
 
 use super::member::{Connection, Output};

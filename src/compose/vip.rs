@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use kontiki_backup::schedule::is_copy;
 use netproxy::Vip;
 use raft_store::Store;
 use tokio::time::Instant;
@@ -25,9 +26,15 @@ pub(super) async fn keep(vip: Vip, store: Store, stop: CancellationToken) {
 
 async fn follow(vip: &Vip, store: &Store, stop: &CancellationToken) {
     let mut leadership = store.leadership();
-    let mut since = None;
+    let (mut since, mut was_copy) = (None, false);
     loop {
-        let may_hold = store.term().is_some() && store.in_contact(SILENCE_MAX) && !stop.is_cancelled();
+        let is_copy = is_copy(&store.view());
+        if is_copy && !was_copy {
+            tracing::warn!(address = %vip.address(), "this cluster is a copy, and does not hold the address of --vip");
+        }
+        was_copy = is_copy;
+        let may_hold =
+            !is_copy && store.term().is_some() && store.in_contact(SILENCE_MAX) && !stop.is_cancelled();
         since = if may_hold { hold(vip, since) } else { release(vip, since) };
         if stop.is_cancelled() {
             return;
@@ -45,6 +52,10 @@ fn hold(vip: &Vip, since: Option<Instant>) -> Option<Instant> {
     let address = vip.address();
     if let Err(error) = vip.hold() {
         tracing::warn!(%address, %error, "cannot hold the address of --vip, retrying");
+        netproxy::troubles::note(
+            netproxy::troubles::Trouble::VirtualAddress,
+            format_args!("it cannot hold {address}: {error}"),
+        );
         return None;
     }
     if since.is_none() {

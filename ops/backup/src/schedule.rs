@@ -59,16 +59,36 @@ pub struct Step {
     pub archived_until: Option<Timestamp>,
     /// Why the step failed.
     pub failure: Option<Failure>,
+    /// The backup whose archive is being written.
+    pub backup: Option<crate::folder::Backup>,
 }
 
 /// The question to the quorum whether this server is up to date. It yields when it was asked, and the state after the answer.
 #[derive(Default)]
 struct Confirmation(Option<JoinHandle<Option<(Timestamp, LoadedState)>>>);
 
+/// Whether a cluster is a copy for a rehearsal.
+pub fn is_copy(view: &View) -> bool {
+    let Some(entry) = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME) else { return false };
+    let settings: json_tree::Value = serde_json::from_slice(&entry.object.bytes).unwrap_or_default();
+    settings["data"][api_objects::rehearsal::SETTING].as_str().is_some_and(|of| !of.trim().is_empty())
+}
+
+/// Refuses a backup of a copy. Its volumes have the names of the original's, and would get into their repositories.
+pub fn refuse_in_copy(view: &View) -> Result<(), Failure> {
+    if !is_copy(view) {
+        return Ok(());
+    }
+    Err(Failure::new(Code::Conflict, "cannot back up this cluster")
+        .why("it is a copy, which must not write to the backups of its original")
+        .fix("to keep it as a cluster of its own, run `kontiki config set copy-of=`, and choose a new directory"))
+}
+
 impl Schedule {
-    /// Reads the schedule of a cluster.
+    /// Reads the schedule of a cluster. A copy has none.
     pub fn of(view: &View) -> Result<Option<Self>, Failure> {
-        let Some(entry) = view.find("configmaps", "kube-system", CONFIG_MAP) else { return Ok(None) };
+        let entry = view.find("configmaps", "kube-system", CONFIG_MAP);
+        let Some(entry) = entry.filter(|_| !is_copy(view)) else { return Ok(None) };
         let read = serde_json::from_slice::<json_tree::Value>(&entry.object.bytes)
             .and_then(|object| Self::deserialize(&object["data"]));
         let valid = read.ok().filter(|read| {
@@ -110,7 +130,7 @@ impl Backups {
                 other => {
                     (writer, confirmation) = (None, Confirmation::default());
                     let archived_until = self.last_step().archived_until.filter(|_| other.is_err());
-                    (Step { archives_to: None, archived_until, failure: other.err() }, FRAME_EVERY * 4)
+                    (Step { archived_until, failure: other.err(), ..Step::default() }, FRAME_EVERY * 4)
                 }
             };
             if let (None, Some(failure)) = (self.last_step().failure, &step.failure) {
@@ -161,6 +181,7 @@ impl Backups {
             archives_to: is_archived.then_some(directory),
             archived_until: asked.filter(|_| is_archived).or(before),
             failure: archived.err().or_else(|| writer.as_ref()?.failure()),
+            backup: writer.as_ref().and_then(Writer::backup),
         };
         (step, pause)
     }

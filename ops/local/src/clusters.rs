@@ -114,7 +114,7 @@ fn command_line(pid: i32) -> Option<Vec<String>> {
 }
 
 /// Prints how to use a running cluster.
-pub(crate) fn usage(cluster: &Cluster) -> Result<(), Failure> {
+pub fn usage(cluster: &Cluster) -> Result<(), Failure> {
     answer(&format!("export KUBECONFIG={}", quoted(&cluster.kubeconfig().to_string_lossy())))
 }
 

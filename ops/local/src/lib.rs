@@ -10,6 +10,7 @@ mod caller;
 mod cgroup;
 pub mod clusters;
 pub mod containerd;
+mod copy;
 mod drain;
 mod exiting;
 pub mod host;

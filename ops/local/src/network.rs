@@ -7,15 +7,14 @@ use std::path::Path;
 
 use command::failure::{Failure, Step};
 use command::shell::{ip_batch, run, run_parts};
-use kontiki_cluster::config::cluster::SERVICES;
 use netproxy::model::Family;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 use values::mountinfo;
 
 use crate::layout::{Cluster, Host};
-use crate::root;
 use crate::settings::{Mount, Settings};
+use crate::{copy, root};
 
 /// The address of the bridge, which clients outside the pod network use, and which leads out of the cluster.
 pub const SWITCH_GATEWAY: &str = "172.30.0.254";
@@ -59,7 +58,8 @@ pub fn ensure_host(host: &Host, settings: &Settings) -> Result<(), Failure> {
         // Both consist of short programs that wait for each other, so they are faster side by side.
         let network = scope.spawn(|| ensure_network(host, settings));
         if !has_mounts(host)? {
-            create_mounts(host, &settings.mounts)?;
+            let volumes = settings.copy.as_ref().map(|_| copy::volumes(host)).transpose()?;
+            create_mounts(host, &Vec::from_iter(settings.mounts.iter().cloned().chain(volumes)))?;
         }
         network.join().expect("the thread does not panic")
     })
@@ -67,10 +67,13 @@ pub fn ensure_host(host: &Host, settings: &Settings) -> Result<(), Failure> {
 
 fn ensure_network(host: &Host, settings: &Settings) -> Result<(), Failure> {
     if !host.namespace_file().exists() {
-        create_network(host)?;
+        create_network(host, settings)?;
     }
     if settings.ip_family.families().contains(&Family::V6) {
-        add_ipv6(host)?;
+        add_ipv6(host, settings)?;
+    }
+    if settings.copy.is_some() {
+        copy::filter_egress(host, SWITCH_GATEWAY, settings.allow_egress)?;
     }
     Ok(())
 }
@@ -83,13 +86,13 @@ pub fn has_mounts(host: &Host) -> Result<bool, Failure> {
     is_mount(&host.mounts_file())
 }
 
-fn create_network(host: &Host) -> Result<(), Failure> {
+fn create_network(host: &Host, settings: &Settings) -> Result<(), Failure> {
     let (switch, net, port) = (host.cluster().switch(), host.namespace(), host.port());
     run(&format!("ip netns add {net}"))?;
     let pair = format!("link add {port} type veth peer name eth0 netns {net}");
     ip_batch(&switch, &[&pair, &format!("link set {port} master br0 up")])?;
     let address = format!("addr add {}/24 dev eth0", host.address());
-    let route = format!("route add {} dev eth0", SERVICES[0]);
+    let route = format!("route add {} dev eth0", settings.services(Family::V4));
     ip_batch(&net, &["link set lo up", &address, "link set eth0 up", &route])?;
     let namespace = format!("--net={}", host.namespace_file().display());
     // An ICMP redirect to a neighbour would use up the rate limit that the rejection by a Service without endpoints
@@ -100,7 +103,7 @@ fn create_network(host: &Host) -> Result<(), Failure> {
     run_parts(&set.chain(settings.iter().map(|setting| &**setting)).collect::<Vec<_>>()).map(drop)
 }
 
-fn add_ipv6(host: &Host) -> Result<(), Failure> {
+fn add_ipv6(host: &Host, settings: &Settings) -> Result<(), Failure> {
     let (switch, net) = (host.cluster().switch(), host.namespace());
     // Duplicate address detection would delay each new device by a second or two.
     run(&format!(
@@ -108,7 +111,7 @@ fn add_ipv6(host: &Host) -> Result<(), Failure> {
     ))?;
     run(&format!("ip -n {switch} addr replace {SWITCH_IPV6}/64 dev br0 nodad"))?;
     run(&format!("ip -n {net} addr replace {}/64 dev eth0 nodad", host.address_in(Family::V6)))?;
-    run(&format!("ip -n {net} route replace {} dev eth0", SERVICES[1])).map(drop)
+    run(&format!("ip -n {net} route replace {} dev eth0", settings.services(Family::V6))).map(drop)
 }
 
 /// Lets clients outside the pod network reach the pods of a host.

@@ -12,7 +12,7 @@ use crate::settings::Mount;
 
 const SCRIPT: &str = include_str!("root.sh");
 /// Directories whose mounts belong to the kernel, to the running system or to other container runtimes.
-const FOREIGN: [&str; 9] = [
+const FOREIGN: [&str; 10] = [
     "/proc",
     "/sys",
     "/dev",
@@ -21,6 +21,7 @@ const FOREIGN: [&str; 9] = [
     "/var/lib/docker",
     "/var/lib/containerd",
     "/var/lib/containers",
+    "/var/lib/kontiki/volumes",
     "/var/lib/kubelet",
 ];
 

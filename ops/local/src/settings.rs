@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use clap::{Args, ValueEnum};
 use command::failure::{Code, Failure, Step};
+use kontiki_cluster::config::cluster::{ClusterSettings, SERVICES};
 use kontiki_cluster::config::features::Feature;
 use netproxy::ProxyMode;
 use netproxy::model::Family;
@@ -42,6 +43,11 @@ pub struct Settings {
     pub disable: Vec<Feature>,
     /// What connects the pods.
     pub cni: Cni,
+    /// The ranges and the domain of the original, if the cluster was created as a copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<ClusterSettings>,
+    /// Whether the pods of a copy can connect to addresses outside it.
+    pub allow_egress: bool,
 }
 
 /// The pod network of a cluster.
@@ -100,6 +106,10 @@ pub(crate) struct SettingsFlags {
     #[arg(long, env = "KONTIKI_OFFLINE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
         default_missing_value = "true", value_parser = switch)]
     offline: Option<bool>,
+    /// Let the pods of a copy connect to addresses outside it. They have the passwords of the original.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        value_parser = switch)]
+    allow_egress: Option<bool>,
     /// Share a file or directory of this machine with the hosts: SOURCE:TARGET. May be given more than once.
     #[arg(long = "mount", value_name = "SOURCE:TARGET")]
     mounts: Vec<Mount>,
@@ -126,6 +136,8 @@ impl Default for Settings {
             ip_family: IpFamily::Ipv4,
             disable: Vec::new(),
             cni: Cni::Builtin,
+            copy: None,
+            allow_egress: false,
         }
     }
 }
@@ -182,7 +194,15 @@ impl Settings {
         self.cni = given.cni.unwrap_or(self.cni);
         self.disable = given.disable.clone().unwrap_or(self.disable);
         self.offline = given.offline.unwrap_or(self.offline);
+        self.allow_egress = given.allow_egress.unwrap_or(self.allow_egress);
         self
+    }
+
+    /// The range of the Services in an address family.
+    pub(crate) fn services(&self, family: Family) -> String {
+        let own =
+            self.copy.iter().flat_map(|copy| copy.service_cidr.all()).find(|range| range.family() == family);
+        own.map_or_else(|| SERVICES[usize::from(family == Family::V6)].to_owned(), |range| range.to_string())
     }
 
     /// Adds published ports. A known port leads to its new Service.
@@ -206,6 +226,9 @@ impl Settings {
         }
         if self.offline != wanted.offline {
             changes.push(format!("--offline={}", wanted.offline));
+        }
+        if self.allow_egress != wanted.allow_egress {
+            changes.push(format!("--allow-egress={}", wanted.allow_egress));
         }
         if self.disable != wanted.disable {
             let names: Vec<String> = wanted

@@ -29,6 +29,6 @@ pub(crate) fn proxy_exceptions(host: &Host) -> Option<(&'static str, String)> {
     let families = settings.ip_family.families();
     let wishes =
         RequestedSettings { flags: ClusterFlags::of_families(families), ..RequestedSettings::default() };
-    let cluster = ClusterSettings::new(&wishes).ok()?;
+    let cluster = settings.copy.or_else(|| ClusterSettings::new(&wishes).ok())?;
     Some(("NO_PROXY", proxy::exceptions_of_runtime(&cluster, &host.name, host.address_in(families[0]))))
 }

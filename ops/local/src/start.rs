@@ -3,18 +3,21 @@
 
 use std::io::{BufRead, BufReader, Lines};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
+use std::time::Duration;
 
 use clap::Args;
 use command::failure::{Code, Failure, Step};
 use command::progress::Progress;
+use kontiki_cluster::config::cluster::ClusterSettings;
 
 use crate::clusters::{DEFAULT_NAME, about, cluster, existing, hosts, need_root, restart, running, usage};
 use crate::host::Milestone;
 use crate::init::Init;
 use crate::layout::{AGENTS_MAX, Cluster, Host, Role, SERVERS_MAX};
 use crate::settings::{Settings, SettingsFlags};
-use crate::{balancer, caller, cgroup, containerd, load, network, outside, publish_ports};
+use crate::{balancer, caller, cgroup, containerd, copy, load, network, outside, publish_ports};
 
 /// Flags of `kontiki local create`.
 #[derive(Debug, Args)]
@@ -56,6 +59,73 @@ impl Create {
         self.start.up(&cluster, &hosts, progress)?;
         load(&cluster, &self.images, progress)?;
         usage(&cluster)
+    }
+
+    /// Checks that the cluster can be created as a copy.
+    ///
+    /// # Errors
+    /// Root or a program is missing, or the cluster exists.
+    pub fn check_new(&self) -> Result<(), Failure> {
+        let cluster = cluster(&self.start.name)?;
+        need_root("it creates namespaces, mounts and cgroups")?;
+        if cluster.dir().exists() {
+            let delete = caller::command(&format!("local delete {}", cluster.name));
+            return Err(Failure::new(Code::Conflict, format!("cluster {} exists", cluster.name))
+                .why("a copy never replaces a cluster")
+                .fix(format!("give the copy another name, or first run: {delete}")));
+        }
+        containerd::check()
+    }
+
+    /// The settings for the copy of a cluster with these ranges.
+    ///
+    /// # Errors
+    /// A local cluster cannot have the ranges, or the flags ask for other address families.
+    pub fn settings_of_copy(&self, ranges: &ClusterSettings) -> Result<Settings, Failure> {
+        let settings = copy::adopt(Settings::default().with(&self.start.given), ranges)?;
+        if settings.clone().with(&self.start.given) != settings {
+            return Err(Failure::new(
+                Code::Usage,
+                "a copy cannot have other address families than its original",
+            )
+            .fix("omit --ip-family"));
+        }
+        Ok(settings)
+    }
+
+    /// Creates the cluster as a copy. `write` creates the data directory of its first server at a path.
+    ///
+    /// # Errors
+    /// As [`Self::run`], or `write` has failed.
+    pub fn run_as_copy(
+        &self,
+        settings: &Settings,
+        write: impl FnOnce(&Path) -> Result<(), Failure>,
+        progress: &Progress,
+    ) -> Result<Cluster, Failure> {
+        self.check_new()?;
+        let cluster = cluster(&self.start.name)?;
+        caller::create_directory(cluster.dir()).step("cannot create the cluster's directory")?;
+        // The settings come first, so that the pods of the copy never start without their rule.
+        settings.write(&cluster).and_then(|()| write(&cluster.server().dir().join("server"))).inspect_err(
+            |_| {
+                // Otherwise the same command would be refused.
+                let _ = std::fs::remove_dir_all(cluster.dir());
+            },
+        )?;
+        self.start.up(&cluster, &self.hosts(&cluster)?, progress)?;
+        load(&cluster, &self.images, progress)?;
+        Ok(cluster)
+    }
+
+    /// Whether the flags ask for more than one host.
+    pub fn has_several_hosts(&self) -> bool {
+        self.servers.unwrap_or(1) + self.agents.unwrap_or(0) > 1
+    }
+
+    /// The value of `--timeout`.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_secs(self.start.timeout)
     }
 
     /// The hosts that the cluster has, and those that it gets.
@@ -113,6 +183,10 @@ impl Start {
         containerd::check()?;
         let before = Settings::read(cluster)?;
         let wanted = before.clone().with(&self.given);
+        if wanted.allow_egress && wanted.copy.is_none() {
+            return Err(Failure::new(Code::Usage, "--allow-egress applies only to the copy of a cluster")
+                .fix("add --from, or omit it"));
+        }
         if cluster.server().dir().join("server").exists() {
             check_permanent(cluster, &before, &wanted)?;
         }
@@ -173,6 +247,9 @@ impl Start {
         let starting = starting.into_iter().collect::<Result<Vec<_>, Failure>>()?;
         let way_out = match settings.offline {
             true => "without a way out",
+            false if settings.copy.is_some() && !settings.allow_egress => {
+                "with a way to registries; pods cannot connect to anything outside"
+            }
             false => "with a way to registries and the internet",
         };
         step.done(&match hosts.len() {

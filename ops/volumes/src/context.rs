@@ -1,6 +1,6 @@
 //! What the tasks of this crate know about the server that runs them, and about the other servers.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use access::seal::Keyring;
 use apiserver::ApiServer;
@@ -30,6 +30,8 @@ pub struct Context {
     /// One backup or cleanup at a time writes to the repository of a volume.
     pub(crate) turns: Turns,
     keyring: Arc<Keyring>,
+    /// The password of the original's backups, while the first server of a copy restores the volumes.
+    original_password: Arc<Mutex<Option<String>>>,
     is_live: Liveness,
     /// It starts with the first event.
     recorder: Arc<OnceLock<Recorder>>,
@@ -57,7 +59,16 @@ impl Context {
         is_live: Liveness,
         stop: CancellationToken,
     ) -> Self {
-        Self { store, api, client, turns: Turns::default(), keyring, is_live, recorder: Arc::default(), stop }
+        let (turns, original_password, recorder) = (Turns::default(), Arc::default(), Arc::default());
+        Self { store, api, client, turns, keyring, original_password, is_live, recorder, stop }
+    }
+
+    pub(crate) fn original_password(&self) -> Option<String> {
+        self.original_password.lock().expect("no holder panics").clone()
+    }
+
+    pub(crate) fn set_original_password(&self, password: Option<String>) {
+        *self.original_password.lock().expect("no holder panics") = password;
     }
 
     /// The objects as this server has them now.

@@ -131,10 +131,7 @@ impl HostProcess {
             context: format!("kontiki-{}", cluster.name),
             node: Some(Node { address, ..node(host, &settings, self.kubelet()?, self.features(&settings)) }),
             features: Some(self.features(&settings)),
-            cluster: RequestedSettings {
-                file: ClusterFlags::of_families(settings.ip_family.families()),
-                ..RequestedSettings::default()
-            },
+            cluster: requested(&settings),
             extra_names: Vec::from_iter(address.is_ipv6().then(|| host.address().to_string())),
             access: compose::Access::default(),
             administrator: compose::Administrator::Privileged,
@@ -195,6 +192,12 @@ impl HostProcess {
     }
 }
 
+/// A copy has the ranges of its original in its data directory.
+fn requested(settings: &Settings) -> RequestedSettings {
+    let file = settings.copy.is_none().then(|| ClusterFlags::of_families(settings.ip_family.families()));
+    RequestedSettings { file: file.unwrap_or_default(), ..RequestedSettings::default() }
+}
+
 /// Listens at all addresses of a host that has this one. A socket of IPv6 accepts IPv4 too.
 fn listen(address: IpAddr, port: u16) -> std::io::Result<TcpListener> {
     TcpListener::bind((
@@ -235,7 +238,7 @@ fn node(host: &Host, settings: &Settings, kubelet: Option<Kubelet>, features: Fe
         name: host.name.clone(),
         address: host.address_in(families[0]),
         ipv6: Some(host.ipv6()),
-        pod_cidrs: if hosts(host.cluster()).len() == 1 {
+        pod_cidrs: if hosts(host.cluster()).len() == 1 && settings.copy.is_none() {
             Ranges::selected(ONLY_PODS, families).texts()
         } else {
             Vec::new()

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use api_objects::volume_backups::{Completed, Status};
 use command::failure::{Code, Failure};
 use futures::future::BoxFuture;
+use kontiki_backup::schedule::{is_copy, refuse_in_copy};
 use runtime::Severity;
 use volume_data::orders::{BackupSource, Order, Outcome, Progress, Snapshot, Target};
 use volume_data::server::{self, Rights};
@@ -44,6 +45,7 @@ pub fn back_up<'a>(
     progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<Outcome, Failure>> {
     Box::pin(async move {
+        refuse_in_copy(&context.store.view())?;
         let mut whole = with_partners(&context.current().await?, group);
         // The group grows in each round, and a node has a limited number of volumes.
         loop {
@@ -134,10 +136,12 @@ pub fn snapshots<'a>(
 ) -> BoxFuture<'a, Result<Vec<Snapshot>, Failure>> {
     Box::pin(async move {
         let repository = Destination::new(destination).repository(volume)?;
-        if repository.backup_files().await?.is_empty() {
+        // Only the first server of a copy can open the backups of the original.
+        let is_locked = context.original_password().is_none() && is_copy(&context.store.view());
+        if is_locked || repository.backup_files().await?.is_empty() {
             return Ok(Vec::new());
         }
-        repository.snapshots(&Password::read(&context.client).await?.ok_or_else(Password::missing)?).await
+        repository.snapshots(&password_for_reading(context).await?).await
     })
 }
 
@@ -151,10 +155,17 @@ pub fn restore<'a>(
 ) -> BoxFuture<'a, Result<Outcome, Failure>> {
     Box::pin(async move {
         let repository = Destination::new(&source.destination).repository(&source.volume)?;
-        let key = Password::read(&context.client).await?.ok_or_else(Password::missing)?.key(&source.volume);
+        let key = password_for_reading(context).await?.key(&source.volume);
         let order = Order::Restore { target, key, snapshot: source.snapshot.clone() };
         serve(context, (node, order), (&[repository], Rights::Read), progress).await
     })
+}
+
+async fn password_for_reading(context: &Context) -> Result<Password, Failure> {
+    match context.original_password() {
+        Some(text) => Ok(Password::new(&text)),
+        None => Password::read(&context.client).await?.ok_or_else(Password::missing),
+    }
 }
 
 /// The name of the node that can back up these volumes now.

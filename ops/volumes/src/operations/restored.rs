@@ -43,6 +43,9 @@ pub struct VolumeRestore {
     pub destination: PathBuf,
     /// How long the server waits for the nodes after its start.
     pub wait: SignedDuration,
+    /// Opens the backups for a copy, whose objects lack the password of the original.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<String>,
 }
 
 impl Restored {
@@ -60,7 +63,7 @@ impl Restored {
             objects::name(one).starts_with(OPERATION) && objects::revision(one) <= Some(self.revision)
         });
         let mut writes = Vec::from_iter(old.iter().map(|record| Write::delete(CONFIG_MAPS, record)));
-        let Some(VolumeRestore { at, destination, wait }) = &self.volumes else { return (writes, None) };
+        let Some(VolumeRestore { at, destination, wait, .. }) = &self.volumes else { return (writes, None) };
         let mut begun = Operation::all(objects).into_iter().filter_map(|one| one.record.cluster);
         if let Some(cluster) = begun.find(|cluster| cluster.revision == self.revision) {
             return (writes, Some(cluster));
@@ -106,6 +109,7 @@ async fn try_begin(live: &Live, server_dir: &Path) -> Result<Option<ClusterResto
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => serde_json::from_slice(&read.step(&what)?).step(&what)?,
     };
+    live.context.set_original_password(restored.volumes.as_ref().and_then(|own| own.password.clone()));
     loop {
         let (writes, cluster) = restored.plan(&live.context.current().await?, live.now());
         if writes.is_empty() || live.commit(writes, None).await? {
@@ -115,7 +119,8 @@ async fn try_begin(live: &Live, server_dir: &Path) -> Result<Option<ClusterResto
     }
 }
 
-/// Removes the pods of the nodes that have not come back in time, and then the file.
+/// Removes the pods of the nodes that have not come back in time, and then the file. A copy needs the password in it until
+/// its volumes are restored.
 pub(super) async fn finish(live: &Live, server_dir: &Path, cluster: Option<ClusterRestore>) {
     if let Some(cluster) = cluster {
         tokio::time::sleep(cluster.wait_until.duration_since(live.now()).try_into().unwrap_or_default())
@@ -125,6 +130,11 @@ pub(super) async fn finish(live: &Live, server_dir: &Path, cluster: Option<Clust
             tracing::warn!(failure = failure.summary(), "cannot remove the pods of the lost nodes");
         }
     }
+    let is_open = |one: &Operation| one.record.cluster.is_some() && !one.record.phase.is_finished();
+    while live.context.original_password().is_some() && Operation::all(&*live.objects()).iter().any(is_open) {
+        tokio::time::sleep(RETRY).await;
+    }
+    live.context.set_original_password(None);
     match std::fs::remove_file(server_dir.join(FILE)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             tracing::warn!(%error, "cannot remove {FILE}")

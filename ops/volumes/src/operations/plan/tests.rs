@@ -206,8 +206,12 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
         (cluster(&json!({})), operation("old", json!({"kind": "move"})).record.config_map("old"));
     set(&mut old, "metadata.resourceVersion", "5");
     objects.insert(CONFIG_MAPS, old);
-    let volumes =
-        Some(VolumeRestore { at: NOW, destination: "/b".into(), wait: SignedDuration::from_secs(1) });
+    let volumes = Some(VolumeRestore {
+        at: NOW,
+        destination: "/b".into(),
+        wait: SignedDuration::from_secs(1),
+        password: None,
+    });
     let restored = Restored { revision: 5, volumes };
     for write in restored.plan(&objects, NOW).0 {
         match write.change {

@@ -1,0 +1,286 @@
+//! Decides which objects of the original a copy leaves out or changes. The same pass lists what a cluster that is restored as it
+//! was would act on, so that the two reports cannot disagree.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_objects::rehearsal::{confine, refusal};
+use api_objects::tree::{at, entries_at, list_at, remove, set, str_at};
+use json_tree::{Value, json};
+use raft_store::Key;
+
+use super::{Original, VolumeData};
+
+/// The settings that name other servers, with what the servers do if they are set.
+pub(super) const OUTWARD_SETTINGS: [(&str, &str); 3] = [
+    ("acme", "order certificates for Ingresses"),
+    ("heartbeat-url", "send the heartbeat of the original"),
+    ("notify-url", "send notifications"),
+];
+
+/// The resources whose objects describe the hosts of the original, or lead to credentials for their authors.
+const OF_HOSTS: [&str; 7] = [
+    "certificatesigningrequests.certificates.k8s.io",
+    "csinodes.storage.k8s.io",
+    "csistoragecapacities.storage.k8s.io",
+    "leases.coordination.k8s.io",
+    "nodes",
+    "podcertificaterequests.certificates.k8s.io",
+    "resourceslices.resource.k8s.io",
+];
+
+/// Examines one object, and may change it.
+type Rule<'a> = fn(&mut Plan<'a>, &Key, &mut Value) -> Fate;
+
+/// What becomes of an object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// The copy has it as the rule leaves it.
+    Kept,
+    LeftOut,
+}
+
+pub(super) struct Plan<'a> {
+    pub(super) original: Original<'a>,
+    pub(super) data: &'a VolumeData,
+    /// The new content of objects; `None` leaves one out.
+    pub(super) edits: BTreeMap<Key, Option<Value>>,
+    /// What differs in the copy.
+    pub(super) changes: Vec<String>,
+    /// What a cluster without these changes acts on.
+    pub(super) effects: Vec<String>,
+    /// The number of volumes that stay bound.
+    pub(super) volumes: usize,
+    /// The sentences about owners, which each of their pods would repeat.
+    pub(super) said: BTreeSet<String>,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(original: Original<'a>, data: &'a VolumeData) -> Self {
+        let (edits, said) = (BTreeMap::new(), BTreeSet::new());
+        let mut plan = Self { original, data, edits, changes: vec![], effects: vec![], volumes: 0, said };
+        let mut unreadable = BTreeMap::<&str, usize>::new();
+        for entry in original.view.entries() {
+            let key = &entry.object.key;
+            if OF_HOSTS.contains(&&*key.resource) {
+                plan.edits.insert(key.clone(), None);
+            } else if entry.object.sealing.is_some() && original.keyring.is_none() {
+                *unreadable.entry(&key.resource).or_default() += 1;
+                plan.edits.insert(key.clone(), None);
+            } else if let Some(rule) = Self::rule(&key.resource) {
+                // No rule can vouch for an object that cannot be decoded.
+                let Some(before) = original.decode(entry) else {
+                    plan.change(key, "is left out: it cannot be decoded");
+                    plan.edits.insert(key.clone(), None);
+                    continue;
+                };
+                let mut object = before.clone();
+                match rule(&mut plan, key, &mut object) {
+                    Fate::LeftOut => drop(plan.edits.insert(key.clone(), None)),
+                    Fate::Kept if object != before => drop(plan.edits.insert(key.clone(), Some(object))),
+                    Fate::Kept => {}
+                }
+            }
+        }
+        for (resource, count) in unreadable {
+            let helm = if resource == "secrets" { ", with the releases of Helm" } else { "" };
+            plan.changes.push(format!("{resource}/* are left out ({count}){helm}: they need --keys"));
+        }
+        plan
+    }
+
+    fn rule(resource: &str) -> Option<Rule<'a>> {
+        let rule: Rule<'a> = match resource {
+            "apiservices.apiregistration.k8s.io" => Self::api_service,
+            "clustertrustbundles.certificates.k8s.io" => Self::trust_bundle,
+            "configmaps" => Self::config_map,
+            "cronjobs.batch" => Self::cron_job,
+            "customresourcedefinitions.apiextensions.k8s.io" => Self::definition,
+            "endpoints" | "endpointslices.discovery.k8s.io" => Self::endpoints,
+            "ingresses.networking.k8s.io" => Self::ingress,
+            "jobs.batch" => Self::job,
+            "mutatingwebhookconfigurations.admissionregistration.k8s.io"
+            | "validatingwebhookconfigurations.admissionregistration.k8s.io" => Self::webhooks,
+            "persistentvolumeclaims" => Self::claim,
+            "persistentvolumes" => Self::volume,
+            "pods" => Self::pod,
+            "resourceclaims.resource.k8s.io" => Self::device_claim,
+            "secrets" => Self::secret,
+            "services" => Self::service,
+            "storageclasses.storage.k8s.io" => Self::class,
+            "volumeattachments.storage.k8s.io"
+            | "volumegroupsnapshotcontents.groupsnapshot.storage.k8s.io"
+            | "volumegroupsnapshots.groupsnapshot.storage.k8s.io"
+            | "volumesnapshotcontents.snapshot.storage.k8s.io"
+            | "volumesnapshots.snapshot.storage.k8s.io" => Self::of_driver,
+            _ => return None,
+        };
+        Some(rule)
+    }
+
+    pub(super) fn change(&mut self, key: &Key, predicate: &str) {
+        self.changes.push(sentence(key, predicate));
+    }
+
+    pub(super) fn effect(&mut self, key: &Key, predicate: &str) {
+        self.effects.push(sentence(key, predicate));
+    }
+
+    /// Applies the rules that the admission of the copy also has. `effect` says what the object does without them.
+    pub(super) fn confine(&mut self, key: &Key, object: &mut Value, effect: &str) {
+        let changes = confine(&key.resource, object);
+        if !changes.is_empty() {
+            self.change(key, &changes.join(", and "));
+            self.effect(key, effect);
+        }
+    }
+
+    fn config_map(&mut self, key: &Key, object: &mut Value) -> Fate {
+        if let Some(why) = refusal(&key.resource, object) {
+            self.change(key, &format!("is left out: it {why}"));
+            let effect = match object["data"]["directory"].as_str() {
+                Some(directory) => format!(
+                    "{why}: the servers write the backups of objects and volumes to {directory}, and remove old ones there"
+                ),
+                None => format!("{why}: the nodes announce them"),
+            };
+            self.effect(key, &effect);
+            return Fate::LeftOut;
+        }
+        match (&*key.namespace, &*key.name) {
+            ("kube-system", apiserver::SETTINGS_NAME) => {
+                for (name, effect) in OUTWARD_SETTINGS {
+                    if !str_at(&object["data"], name).trim().is_empty() {
+                        self.change(key, &format!("lacks the setting {name}"));
+                        self.effect(key, &format!("has the setting {name}: the servers {effect}"));
+                    }
+                }
+                Fate::Kept
+            }
+            (_, "kube-root-ca.crt")
+            | ("kube-public", "cluster-info")
+            | ("kube-system", "extension-apiserver-authentication") => Fate::LeftOut,
+            ("kube-system", name) if name.starts_with("kontiki-") => Fate::LeftOut,
+            // A server that lacks the file of such a record would delete its objects.
+            ("kube-system", _) if !object["metadata"]["labels"]["kontiki.local/manifest"].is_null() => {
+                Fate::LeftOut
+            }
+            _ => Fate::Kept,
+        }
+    }
+
+    fn secret(&mut self, key: &Key, secret: &mut Value) -> Fate {
+        if secret["type"] == "kubernetes.io/service-account-token" {
+            // The controller fills it again.
+            if let Some(data) = secret.get_mut("data").and_then(Value::as_object_mut) {
+                data.retain(|name, _| name != "token" && name != "ca.crt");
+            }
+            remove(secret, "immutable");
+            self.change(key, "gets a new token");
+            return Fate::Kept;
+        }
+        let is_of_servers = key.name.starts_with("kontiki-")
+            || key.name.ends_with(".node-password.k3s")
+            || &*key.name == "front-proxy-ca"
+            || secret["type"] == "bootstrap.kubernetes.io/token";
+        if &*key.namespace == "kube-system" && is_of_servers { Fate::LeftOut } else { Fate::Kept }
+    }
+
+    fn trust_bundle(&mut self, _: &Key, bundle: &mut Value) -> Fate {
+        if str_at(bundle, "spec.signerName").starts_with("kubernetes.io/") {
+            Fate::LeftOut
+        } else {
+            Fate::Kept
+        }
+    }
+
+    fn service(&mut self, key: &Key, service: &mut Value) -> Fate {
+        let is_balancer = str_at(service, "spec.type") == "LoadBalancer";
+        let effect = match is_balancer {
+            true => "has a load balancer, whose addresses the cluster keeps using",
+            false => "has externalIPs, for which the nodes accept traffic",
+        };
+        self.confine(key, service, effect);
+        if !is_balancer {
+            return Fate::Kept;
+        }
+        // A cloud controller deletes the load balancer of a Service that has its finalizer and another class.
+        remove(service, "metadata.finalizers");
+        set(service, "status", json!({"loadBalancer": {}}));
+        if at(service, "metadata.deletionTimestamp").is_some() { Fate::LeftOut } else { Fate::Kept }
+    }
+
+    fn ingress(&mut self, _: &Key, ingress: &mut Value) -> Fate {
+        set(ingress, "status", json!({"loadBalancer": {}}));
+        Fate::Kept
+    }
+
+    /// All addresses are those of the original. The controllers write the objects of Services with selectors again.
+    fn endpoints(&mut self, key: &Key, object: &mut Value) -> Fate {
+        let manager = &object["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"];
+        let is_mirror = *manager == "endpointslicemirroring-controller.k8s.io";
+        if !is_mirror && !confine(&key.resource, object).is_empty() {
+            self.change(key, "is left out: it has addresses outside the cluster");
+            self.effect(key, "leads connections to addresses outside the cluster");
+        }
+        Fate::LeftOut
+    }
+
+    fn webhooks(&mut self, key: &Key, configuration: &mut Value) -> Fate {
+        for webhook in list_at(configuration, "webhooks") {
+            let (name, client) = (str_at(webhook, "name"), &webhook["clientConfig"]);
+            if self.is_outside(client) {
+                self.effect(key, &format!("has the webhook {name}, which is called outside the cluster"));
+            }
+            if self.is_unreachable(client) {
+                self.change(key, &format!("has the webhook {name}, which is not called"));
+            }
+        }
+        Fate::Kept
+    }
+
+    fn definition(&mut self, key: &Key, definition: &mut Value) -> Fate {
+        let Some(client) = at(definition, "spec.conversion.webhook.clientConfig") else { return Fate::Kept };
+        if self.is_outside(client) {
+            self.effect(key, "has a conversion webhook, which is called outside the cluster");
+        }
+        if self.is_unreachable(client) {
+            let text = "has a conversion webhook, which is not called: its objects can be read only in their stored version";
+            self.change(key, text);
+        }
+        Fate::Kept
+    }
+
+    /// An APIService that never becomes available would fail discovery, and block the deletion of namespaces.
+    fn api_service(&mut self, key: &Key, object: &mut Value) -> Fate {
+        if at(object, "spec.service").is_none() {
+            return Fate::Kept;
+        }
+        if self.is_outside(&object["spec"]) {
+            self.effect(key, "passes requests to a server outside the cluster");
+        }
+        if !self.is_unreachable(&object["spec"]) {
+            return Fate::Kept;
+        }
+        self.change(key, "is left out: its server does not run in the copy");
+        Fate::LeftOut
+    }
+
+    /// Whether the server of a `clientConfig` is other than pods of the cluster.
+    fn is_outside(&self, client: &Value) -> bool {
+        let Some(named) = at(client, "service") else { return true };
+        self.original.object("services", str_at(named, "namespace"), str_at(named, "name")).is_some_and(
+            |one| str_at(&one, "spec.type") == "ExternalName" || entries_at(&one, "spec.selector").is_empty(),
+        )
+    }
+
+    fn is_unreachable(&self, client: &Value) -> bool {
+        matches!(self.data, VolumeData::Simulated) || self.is_outside(client)
+    }
+}
+
+pub(super) fn sentence(Key { resource, namespace, name }: &Key, predicate: &str) -> String {
+    match &**namespace {
+        "" => format!("{resource}/{name} {predicate}"),
+        _ => format!("{resource}/{name} in {namespace} {predicate}"),
+    }
+}

@@ -1,0 +1,54 @@
+//! `kontiki local create`, which starts an empty cluster or a copy of another one.
+
+use std::io::Write as _;
+
+use clap::Args;
+use command::failure::{Failure, Step as _};
+use command::process::run;
+use command::progress::Progress;
+use jiff::SignedDuration;
+use kontiki_cluster::kubeconfig::{Overrides, Remote};
+use kontiki_local::clusters::usage;
+
+use crate::cli::rehearsal::{CopyFlags, Volumes, create_server_dir};
+use crate::cli::volume;
+
+/// The time in which the further hosts join, so that they get a share of the volumes.
+const JOINING: SignedDuration = SignedDuration::from_secs(15);
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct CreateFlags {
+    #[command(flatten)]
+    create: kontiki_local::Create,
+    #[command(flatten)]
+    copy: CopyFlags,
+}
+
+impl CreateFlags {
+    pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+        let Self { create, copy } = self;
+        if copy.is_given() {
+            create.check_new()?;
+        }
+        let Some(source) = copy.read()? else { return create.run(progress) };
+        let wait = if create.has_several_hosts() { JOINING } else { SignedDuration::ZERO };
+        let rehearsal = source.copy(Volumes::Restored(wait))?;
+        drop(source);
+        let settings = create.settings_of_copy(&rehearsal.copy.cluster)?;
+        rehearsal.tell()?;
+        let has_volumes = rehearsal.restores_volumes();
+        let write = |dir: &std::path::Path| create_server_dir(dir, |dir| rehearsal.write(dir));
+        let cluster = create.run_as_copy(&settings, write, progress)?;
+        if has_volumes {
+            let remote = Remote::read(&[cluster.kubeconfig()], Overrides::default())?;
+            let patience = create.timeout() + wait.unsigned_abs();
+            let ended = run(async {
+                let client = runtime::Client::new(remote.client("kontiki"));
+                volume::follow_restore(&client, &cluster.name, patience, progress).await
+            })?;
+            writeln!(std::io::stderr(), "{}", ended.text()).step("cannot write to stderr")?;
+            ended.result()?;
+        }
+        usage(&cluster)
+    }
+}

@@ -1,0 +1,208 @@
+//! What the commands that start a copy of a cluster share: their flags, the reading of the backup, and the new data directory.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use command::failure::{Code, Failure, Step as _};
+use command::process::run;
+use jiff::{SignedDuration, Timestamp};
+use kontiki_backup::folder::LoadedState;
+use kontiki_backup::moment::Moment;
+use kontiki_backup::{history, selection};
+use kontiki_cluster::data_dir;
+use kontiki_cluster::rehearsal::{ClusterCopy, Original, VolumeData};
+use kontiki_volumes::backups::{Destination, Password};
+use kontiki_volumes::inventory::{State, Volume};
+use kontiki_volumes::operations::restored::{Restored, VolumeRestore};
+
+use super::backup::directory;
+use super::keys::Keys;
+use super::table::safe;
+
+/// The flags that name the state to copy.
+#[derive(Debug, Args)]
+pub(super) struct CopyFlags {
+    /// Start as a copy of the cluster whose backups are in this directory or URL. The copy has its own credentials, and
+    /// acts on nothing that belongs to the original.
+    #[arg(long, value_name = "BACKUP", value_parser = directory)]
+    from: Option<PathBuf>,
+    /// The state to copy: a time, "1d ago", rev:NUMBER, or latest, which is the default.
+    #[arg(long, value_name = "WHEN", requires = "from")]
+    at: Option<Moment>,
+    /// The file from `kontiki backup export-keys`. Without it, the copy has no Secrets and no data in volumes.
+    #[arg(long, value_name = "FILE", requires = "from")]
+    keys: Option<PathBuf>,
+}
+
+/// A state from a directory of backups.
+pub(super) struct Source {
+    pub(super) loaded: LoadedState,
+    /// The highest revision at which a backup in the directory begins.
+    pub(super) highest: raft_store::Revision,
+    pub(super) keys: Option<Keys>,
+    /// The objects, with the keys that decrypt them.
+    pub(super) state: State,
+    keyring: Option<access::seal::Keyring>,
+    from: PathBuf,
+    at: Moment,
+}
+
+/// What a copy does with the built-in volumes.
+#[derive(Clone, Copy)]
+pub(super) enum Volumes {
+    /// It has no real nodes.
+    Simulated,
+    Empty,
+    /// Its first server restores them, after it has waited this long for nodes to join.
+    Restored(SignedDuration),
+}
+
+/// A copy that is ready to be written.
+pub(super) struct Rehearsal {
+    pub(super) copy: ClusterCopy,
+    /// The first line of the report.
+    pub(super) summary: String,
+    restore: Option<VolumeRestore>,
+}
+
+impl CopyFlags {
+    pub(super) fn is_given(&self) -> bool {
+        self.from.is_some()
+    }
+
+    /// Reads the state, if the flags name one.
+    pub(super) fn read(&self) -> Result<Option<Source>, Failure> {
+        let read = |from| Source::read(from, self.at.unwrap_or(Moment::Latest), self.keys.as_deref());
+        self.from.as_deref().map(read).transpose()
+    }
+}
+
+impl Source {
+    pub(super) fn read(from: &Path, at: Moment, keys: Option<&Path>) -> Result<Self, Failure> {
+        let keys = keys.map(Keys::read).transpose()?;
+        let (loaded, highest) = history::load(from, None, at)?;
+        keys.iter().try_for_each(|keys| keys.check(loaded.state.view()))?;
+        let keyring = || keys.as_ref().map(Keys::keyring).transpose();
+        let (state, keyring) =
+            (State::new(loaded.state.view().clone(), keyring()?.map(Into::into)), keyring()?);
+        Ok(Self { loaded, highest, keys, state, keyring, from: from.to_owned(), at })
+    }
+
+    pub(super) fn original(&self) -> Original<'_> {
+        Original { view: self.loaded.state.view(), time: self.loaded.time, keyring: self.keyring.as_ref() }
+    }
+
+    /// What this state makes valid again or runs again, compared with the latest one.
+    pub(super) fn revived(&self) -> Vec<String> {
+        let revived = |keyring| selection::revived(&self.from, self.at, self.loaded.state.view(), keyring);
+        self.keyring.as_ref().map(revived).unwrap_or_default()
+    }
+
+    /// The request for the data that the volumes had in this state.
+    pub(super) fn volume_restore(&self, wait: SignedDuration) -> VolumeRestore {
+        let at = data_time(self.at, self.loaded.time, Timestamp::now());
+        VolumeRestore { at, destination: destination(&self.from), wait, password: None }
+    }
+
+    /// Makes a copy in memory.
+    pub(super) fn copy(&self, volumes: Volumes) -> Result<Rehearsal, Failure> {
+        let (data, restore) = match (volumes, &self.keys) {
+            (Volumes::Simulated, _) => (VolumeData::Simulated, None),
+            (Volumes::Empty, _) => (VolumeData::Omitted("--volumes restores it"), None),
+            (Volumes::Restored(_), None) => (VolumeData::Omitted("its backups need --keys"), None),
+            (Volumes::Restored(wait), Some(keys)) => {
+                let password = Password::in_state(&self.state).or_else(|| keys.volume_password());
+                let mut restore = self.volume_restore(wait);
+                let names = run(self.backed_up(&restore, password.as_ref()))?;
+                restore.password = password.map(|password| password.text().to_owned());
+                (VolumeData::Restored(names), Some(restore))
+            }
+        };
+        let cluster = self.keys.as_ref().map(Keys::cluster).transpose()?;
+        let copy = ClusterCopy::new(self.original(), cluster, &data)?;
+        let (revision, time) = (self.state.revision(), self.loaded.time);
+        let summary = format!(
+            "the copy of revision {revision} of {time:.0} has {} objects, new credentials, and no node of the original",
+            copy.objects()
+        );
+        Ok(Rehearsal { restore: restore.filter(|_| copy.volumes > 0), copy, summary })
+    }
+
+    /// The volumes for which the restore will find a backup.
+    async fn backed_up(
+        &self,
+        restore: &VolumeRestore,
+        password: Option<&Password>,
+    ) -> Result<BTreeSet<String>, Failure> {
+        let (folder, mut names) = (Destination::new(&restore.destination), BTreeSet::new());
+        let Some(password) = password else { return Ok(names) };
+        for volume in Volume::all(&self.state) {
+            let snapshots = folder.repository(&volume.name)?.snapshots(password).await?;
+            if snapshots.iter().any(|snapshot| snapshot.time <= restore.at) {
+                names.insert(volume.name);
+            }
+        }
+        Ok(names)
+    }
+}
+
+impl Rehearsal {
+    /// Fills the empty directory of the first server.
+    pub(super) fn write(self, dir: &Path) -> Result<(), Failure> {
+        let revision = self.copy.write(dir)?.0;
+        self.restore.map_or(Ok(()), |restore| Restored { revision, volumes: Some(restore) }.leave(dir))
+    }
+
+    /// Whether the first server restores the data of volumes.
+    pub(super) fn restores_volumes(&self) -> bool {
+        self.restore.is_some()
+    }
+
+    /// Writes the report to stderr, for a command whose result is a kubeconfig.
+    pub(super) fn tell(&self) -> Result<(), Failure> {
+        writeln!(std::io::stderr(), "{}{}", self.summary, listed(&self.copy.changes))
+            .step("cannot write to stderr")
+    }
+}
+
+/// A further line of a report for each warning. They contain what users wrote.
+pub(super) fn listed(warnings: &[String]) -> String {
+    warnings.iter().map(|warning| format!("\n  ! {}", safe(warning))).collect()
+}
+
+/// Creates the directory of a server, which must not exist. It gets its name only when `fill` has completed it.
+pub(super) fn create_server_dir(
+    dir: &Path,
+    fill: impl FnOnce(&Path) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let dir = std::path::absolute(dir).step("cannot find the data directory")?;
+    let parent = dir.parent().ok_or_else(|| Failure::new(Code::Usage, "/ cannot be a data directory"))?;
+    let unfinished = dir.with_added_extension("restoring");
+    let failed =
+        |error: std::io::Error| data_dir::explained(parent, "cannot write the restored data", &error);
+    // What an interrupted attempt has left.
+    unfinished.exists().then(|| std::fs::remove_dir_all(&unfinished)).transpose().map_err(failed)?;
+    std::fs::create_dir_all(parent)
+        .and_then(|()| std::fs::DirBuilder::new().mode(0o700).create(&unfinished))
+        .map_err(failed)?;
+    fill(&unfinished)?;
+    std::fs::rename(&unfinished, &dir).and_then(|()| std::fs::File::open(parent)?.sync_all()).map_err(failed)
+}
+
+/// The time up to which backups of volumes count, for a state of the objects that was recorded at `recorded`.
+pub(super) fn data_time(at: Moment, recorded: Timestamp, now: Timestamp) -> Timestamp {
+    match at {
+        Moment::Latest => now,
+        Moment::Time(time) => time,
+        Moment::Revision(_) => recorded,
+    }
+}
+
+/// The directory of the backups, also if `--from` names one of them.
+pub(super) fn destination(from: &Path) -> PathBuf {
+    let is_one = from.extension().is_some_and(|end| end == "json") && !from.is_dir();
+    from.parent().filter(|_| is_one).unwrap_or(from).to_owned()
+}

@@ -1,0 +1,50 @@
+//! Follows the operations with which a new local cluster restores its volumes.
+
+use std::time::{Duration, Instant};
+
+use command::failure::{Code, Failure};
+use command::progress::Progress;
+use json_tree::Value;
+use kontiki_volumes::operations::record::{LABEL, NAMESPACE, Operation, Phase};
+use runtime::{Client, Resource};
+
+use super::ended::{Ended, state};
+
+const SELECTOR: [(&str, &str); 1] = [("labelSelector", LABEL)];
+const POLL_EVERY: Duration = Duration::from_millis(250);
+
+/// Returns when all have ended. The operations of a restored cluster wait without a limit, so this gives up when none of them
+/// has run for `patience`.
+pub(in crate::cli) async fn follow_restore(
+    client: &Client,
+    cluster: &str,
+    patience: Duration,
+    progress: &Progress,
+) -> Result<Ended, Failure> {
+    let (mut step, mut active) = (progress.step("data of the volumes"), Instant::now());
+    let resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+    let mut why = "the server has not begun the restore".to_owned();
+    while active.elapsed() < patience {
+        let listing = client.list::<Value>(&resource, NAMESPACE, &SELECTOR);
+        // The cluster may have no leader for a moment while servers join.
+        let listed = tokio::time::timeout(patience, listing).await.ok().and_then(Result::ok);
+        let records = listed.into_iter().flat_map(|list| list.items).filter_map(Operation::of);
+        let all = Vec::from_iter(records.filter(|one| one.record.cluster.is_some()));
+        if !all.is_empty() {
+            why = state(&all);
+            if all.iter().all(|one| one.record.phase.is_finished()) {
+                step.done(&format!("data of the volumes: {why}"));
+                return Ok(Ended::of(all));
+            }
+            step.update(&why);
+        }
+        if all.iter().any(|one| one.record.phase != Phase::Pending && !one.record.phase.is_finished()) {
+            active = Instant::now();
+        }
+        tokio::time::sleep(POLL_EVERY).await;
+    }
+    step.failed();
+    Err(Failure::new(Code::TimedOut, "the copy runs, but not all volumes have their data").why(why).fix(
+        format!("remove that obstacle, and follow the restore with: kontiki volume wait --name {cluster}"),
+    ))
+}
