@@ -9,6 +9,7 @@ mod agent;
 mod audit;
 mod certificates;
 mod conventions;
+mod dev;
 mod for_tests;
 mod host_shutdown;
 mod kubelet;
@@ -16,12 +17,14 @@ mod leading;
 mod metrics;
 mod network;
 mod node;
+mod notifications;
 mod prepared;
 mod proxy;
 mod runtime_classes;
 pub mod scheduler;
 pub mod separate;
 mod vip;
+mod vip_check;
 mod volumes;
 
 use std::net::SocketAddr;
@@ -51,6 +54,7 @@ use prepared::Prepared;
 pub use addressing::{Addressing, NodePortAddresses};
 pub use agent::{Agent, AgentConfig};
 pub use audit::Audit;
+pub use dev::DevOptions;
 pub use for_tests::TestServer;
 pub use node::{Node, Profile};
 
@@ -112,6 +116,8 @@ pub struct Extras {
     pub controllers: controllers::Settings,
     /// Settings of the running cluster from the flags of this server.
     pub given: FlagSettings,
+    /// Set for a server for tests.
+    pub dev: Option<DevOptions>,
 }
 
 /// Authentication and authorization of requests.
@@ -162,6 +168,8 @@ pub struct Server {
     /// Name and runtime socket of the worker node.
     node: Option<(String, PathBuf)>,
     failed: tokio::sync::mpsc::Receiver<Failure>,
+    /// The ranges of the addresses of pods.
+    pod_ranges: Vec<String>,
 }
 
 impl Server {
@@ -170,6 +178,13 @@ impl Server {
     /// # Errors
     /// The data directory, the keys or the sockets cannot be used, or no cluster admits this server.
     pub async fn start(config: ServerConfig) -> Result<Self, Failure> {
+        match config.extras.dev {
+            Some(options) => Box::pin(dev::start(config, options)).await,
+            None => Self::compose(config).await,
+        }
+    }
+
+    async fn compose(config: ServerConfig) -> Result<Self, Failure> {
         let ports =
             config.peers.iter().map(|peers| peers.address.port()).chain([config.advertise.port()]).collect();
         let mut prepared = Prepared::new(config).await?;
@@ -178,9 +193,14 @@ impl Server {
         let (stop, mut tasks) = (CancellationToken::new(), tokio::task::JoinSet::new());
         let (dir, lineage) = (prepared.config.data_dir.as_deref(), &prepared.material.lineage);
         let users = succession::KeyConsumers::new(dir, lineage, &api, &prepared.tokens)?;
+        tasks.spawn(
+            prepared.reporter.run(client::local(&api, observer(), "kontiki-status", None), stop.clone()),
+        );
         for listener in std::mem::take(&mut prepared.config.listeners) {
             serve(&mut tasks, &api, listener)?;
         }
+        // The bootstrap waits for a quorum, whose absence is worth a notification.
+        notifications::spawn(&mut tasks, &prepared, &stop);
         let bootstrapping = bootstrap(&api, &store, prepared.peers.as_ref());
         prepared.config.extras.given.apply_after(bootstrapping, (&api, &store), dir).await?;
         volumes::spawn(&mut tasks, &prepared, &stop);
@@ -195,7 +215,7 @@ impl Server {
             metrics: metrics.controllers.clone(),
             features: config.features.clone(),
             ports,
-            is_for_tests: config.test.is_some(),
+            is_for_tests: config.test.is_some() && config.extras.dev.is_none_or(|dev| dev.nodes.is_none()),
             is_paused: config.extras.is_without_controllers,
             scheduler: config.scheduler.clone().unwrap_or_default(),
             node_grace: config.node_grace.unwrap_or(controllers::NODE_GRACE),
@@ -230,7 +250,8 @@ impl Server {
             shutdown = Some(node::spawn(&mut tasks, clients, (node, &cluster, &metrics), &stop, sender)?);
         }
         tasks.spawn(stop.clone().run_until_cancelled_owned(renewal.run(users, adoptions)).map(drop));
-        Ok(Self { api, store, stop, peering: prepared.peering, tasks, node, shutdown, failed })
+        let (peering, pod_ranges) = (prepared.peering, cluster.cluster_cidr.texts());
+        Ok(Self { api, store, stop, peering, tasks, node, shutdown, failed, pod_ranges })
     }
 
     /// An API client with the permissions of the administrator.
@@ -238,8 +259,10 @@ impl Server {
         client::local(&self.api, administrator(), "kontiki", None)
     }
 
-    /// Holds an address while this server leads.
-    pub fn hold(&mut self, vip: netproxy::Vip) {
+    /// Holds an address while this server leads, and checks otherwise that the API responds there at `port`.
+    pub fn hold(&mut self, vip: netproxy::Vip, port: u16) {
+        let checking = vip_check::run((vip.address(), port).into(), self.store.clone());
+        self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(checking).map(drop));
         self.tasks.spawn(vip::keep(vip, self.store.clone(), self.stop.clone()));
     }
 
@@ -371,6 +394,11 @@ fn spawn_content(
 /// The identity of this process as a client of its own API.
 fn administrator() -> UserInfo {
     UserInfo::authenticated(users::ADMIN, &[groups::MASTERS])
+}
+
+/// The identity with which the API server reads the status.
+fn observer() -> UserInfo {
+    UserInfo::authenticated(users::APISERVER, &[groups::MASTERS])
 }
 
 /// Lets a member of a cluster take part in the rotations of keys. Returns the steps that it has to take.

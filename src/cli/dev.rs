@@ -4,8 +4,10 @@ mod apiserver;
 mod assets;
 mod etcd;
 mod exact;
+mod from;
 mod gates;
 mod run;
+mod states;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -18,10 +20,14 @@ use command::process::{run, signals};
 use kontiki_cluster::config::cluster::RequestedSettings;
 
 use super::access::AccessFlags;
+use super::api::ApiFlags;
 use super::audit::AuditFlags;
-use crate::compose::{Access, Administrator, Audit, Server, ServerConfig};
+use crate::compose::{Access, Administrator, Audit, DevOptions, Extras, Server, ServerConfig};
 
 pub use assets::named as test_program;
+
+/// The variable for `--nodes`, which the programs for envtest also read.
+const NODES: &str = "KONTIKI_DEV_NODES";
 
 /// Flags of `kontiki dev`.
 #[derive(Debug, Args)]
@@ -38,12 +44,17 @@ pub(super) struct Dev {
     /// File to write the kubeconfig to; by default it is in a temporary directory.
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
+    /// Number of simulated nodes, up to 5000. Pods on them become Ready, and no container runs.
+    #[arg(long, env = NODES, value_name = "N", value_parser = node_count, conflicts_with = "no_controllers")]
+    nodes: Option<u32>,
     /// Start without the key of stored Secrets (encryption.key). They can then only be listed and deleted.
     #[arg(long)]
     accept_unreadable_secrets: bool,
     /// Profiles and extenders of the scheduler, in a file of upstream's kind KubeSchedulerConfiguration.
     #[arg(long, value_name = "FILE", value_parser = crate::compose::scheduler::read)]
     scheduler_config: Option<controllers::scheduler::Config>,
+    #[command(flatten)]
+    from: from::FromBackup,
     #[command(flatten)]
     extras: super::extras::ExtraFlags,
     #[command(flatten)]
@@ -62,6 +73,14 @@ enum Verb {
     },
     /// Run a command with a cluster of its own, and stop the cluster when the command exits.
     Run(run::Run),
+    /// Save the state of a running `kontiki dev` in its memory.
+    Save(states::StateArgs),
+    /// Return a running `kontiki dev` to a saved state; without a name to `default` if it is saved, and otherwise to `start`.
+    Reset(states::StateArgs),
+    /// Remove a saved state.
+    Forget(states::StateArgs),
+    /// List the saved states.
+    States(ApiFlags),
 }
 
 impl Dev {
@@ -69,16 +88,20 @@ impl Dev {
         match self.verb {
             Some(Verb::Assets { exact }) => return assets::print(exact),
             Some(Verb::Run(run)) => return run.run(),
+            Some(Verb::Save(state)) => return state.save(),
+            Some(Verb::Reset(state)) => return state.reset(),
+            Some(Verb::Forget(state)) => return state.forget(),
+            Some(Verb::States(api)) => return states::list(&api),
             None => {}
         }
         let began = Instant::now();
         let folder = Folder::new()?;
         let path = self.kubeconfig.clone().unwrap_or_else(|| folder.0.join("kubeconfig"));
         let config = ServerConfig {
-            data_dir: self.data_dir,
+            data_dir: self.from.prepare(self.data_dir, &folder.0)?,
             audit: self.audit.options(),
             accept_unreadable_secrets: self.accept_unreadable_secrets,
-            extras: self.extras.options(),
+            extras: Extras { dev: Some(DevOptions { nodes: self.nodes }), ..self.extras.options() },
             scheduler: self.scheduler_config,
             access: self.access.read()?,
             ..Self::config(self.port, &path)?
@@ -125,6 +148,15 @@ impl Dev {
             test: None,
         })
     }
+}
+
+fn node_count(text: &str) -> Result<u32, String> {
+    let most = controllers::simulator::NODES_MAX;
+    text.trim()
+        .parse()
+        .ok()
+        .filter(|count| *count <= most)
+        .ok_or_else(|| format!("expected a number from 0 to {most}"))
 }
 
 /// The address in the endpoints of the `kubernetes` Service, which may not be a loopback address: an address of this

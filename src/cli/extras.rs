@@ -83,6 +83,7 @@ impl ExtraFlags {
             is_without_controllers: self.no_controllers,
             controllers: self.controllers.settings(),
             given: self.given(),
+            dev: None,
         }
     }
 }

@@ -74,6 +74,7 @@ pub(super) fn spawn(
     tasks.spawn(async move {
         let (mut leadership, mut issuer) = (store.leadership(), parts.issuer.clone());
         loop {
+            let api = api.pinned().await;
             issuer.mark_unchanged();
             let term = *leadership.borrow_and_update();
             let until = stop.child_token();
@@ -87,6 +88,7 @@ pub(super) fn spawn(
                 () = stop.cancelled() => true,
                 changed = leadership.changed() => changed.is_err(),
                 Ok(()) = issuer.changed() => false,
+                () = api.outdated() => false,
             };
             until.cancel();
             if let Some(running) = running {
@@ -140,6 +142,7 @@ async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: Cancell
     options.metrics = parts.metrics.clone();
     options.pods = parts.scheduler.pods.clone();
     options.term = Some(term);
+    options.registered_until = api.reset_at();
     options.node_grace = parts.node_grace;
     options.settings = parts.settings;
     options.cluster_cidrs = parts.cluster.cluster_cidr.texts();
@@ -149,7 +152,7 @@ async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: Cancell
     }
     let approver = UserInfo::authenticated(access::users::CONTROLLER_MANAGER, &[access::groups::MASTERS]);
     let networker =
-        runtime::Client::new(client::local(&api, approver.clone(), "kontiki-network", Some(term)));
+        runtime::Client::new(client::local(&api, approver.clone(), ingress::STATUS_MANAGER, Some(term)));
     let has = |part| parts.features.as_ref().is_none_or(|features| features.has(part));
     let controllers = has(Feature::Controllers).then(|| controllers::run(manager, options, until.clone()));
     let scheduling = has(Feature::Scheduler)

@@ -37,6 +37,7 @@ pub(super) struct Prepared {
     pub(super) renewal: Renewal,
     pub(super) store: Store,
     pub(super) backups: Backups,
+    pub(super) reporter: Reporter,
     /// The encryption keys of a member of a cluster, with the requests about them.
     pub(super) keys: Option<(Keys, mpsc::Receiver<PendingRequest>)>,
     pub(super) peers: Option<Peers>,
@@ -97,12 +98,11 @@ impl Prepared {
         peers.as_ref().map_or(Ok(()), Peers::keep)?;
         let member = peers.as_ref().map(Peers::member);
         inventory.inspect(|found| found.record(&server_start(&config), (member, &cluster), &tokens));
+        let reporter = metrics::report(&config, &mut api_config, &backups, keys.as_ref(), peers.as_ref());
         if let Some(peers) = &peers {
             peers.serve(&store, &peering)?;
             peers.admitted(&store).await?;
-            let (pages, accepted) = peers.pages(&material.authority, backups.clone(), ask_keys)?;
-            api_config.host =
-                Some(Arc::new(metrics::WithVolumes(Reporter::new(peers, backups.clone()), keys.clone())));
+            let (pages, accepted) = peers.pages(&material.authority, backups.clone(), ask_keys, reporter.page())?;
             (api_config.own_pages, server_token) = (Some(pages), Some(accepted));
             advertising.authority_pem = Some(material.authority.certificate_pem());
             renewal.add_peers(peers.material());
@@ -123,6 +123,7 @@ impl Prepared {
             metrics,
             advertising,
             backups,
+            reporter,
             api,
         })
     }
@@ -325,6 +326,8 @@ fn api_config(
     api.kubelet = Some(Kubelet { certificate: client, roots: lineage.roots() });
     api.keyring = Some(keyring);
     api.collector.clone_from(&config.extras.collector);
+    api.has_real_nodes = config.features.is_some();
+    api.saves_states = config.extras.dev.is_some();
     api.has_page = !config.extras.is_without_page;
     api.accepts_lost = config.accept_unreadable_secrets;
     let hostname = nix::unistd::gethostname().step("cannot read the host name")?;

@@ -21,9 +21,9 @@ use rustls::pki_types::pem::PemObject as _;
 
 use super::super::access::AccessFlags;
 use super::super::audit::AuditFlags;
-use super::etcd;
 use super::exact::{self, ExactFlags, SharedFlags, TUNING, USE_UPSTREAM, read};
-use crate::compose::{Access, Administrator, Server, ServerConfig, TestServer};
+use super::{NODES, etcd, node_count};
+use crate::compose::{Access, Administrator, DevOptions, Extras, Server, ServerConfig, TestServer};
 
 /// The first argument in the exact mode.
 pub(super) const EXACT: &str = "--exact";
@@ -152,15 +152,28 @@ pub(super) fn run() -> Result<(), Failure> {
         words.remove(1);
     }
     tracing_subscriber::fmt().with_env_filter("warn").with_writer(std::io::stderr).with_ansi(false).init();
-    let described = match describe(&words, is_exact) {
-        Err(failure) if is_log_discarded() => refusing(&words, &failure).ok_or(failure)?,
+    let nodes = nodes(std::env::var(NODES).ok().as_deref(), is_exact);
+    let (described, nodes) = match nodes.and_then(|nodes| Ok((describe(&words, is_exact)?, nodes))) {
+        Err(failure) if is_log_discarded() => (refusing(&words, &failure).ok_or(failure)?, None),
         described => described?,
     };
     if let Some(Notice::Warning(text)) = &described.test.switches.notice {
         tracing::warn!("{text}");
     }
-    let config = described.config()?;
+    let config = described.config(nodes)?;
     run_server(async { Server::start(config).await?.until_stopped().await })
+}
+
+/// The number of simulated nodes in the value of the variable.
+fn nodes(value: Option<&str>, is_exact: bool) -> Result<Option<u32>, Failure> {
+    let Some(value) = value.filter(|value| !value.is_empty()) else { return Ok(None) };
+    let failure = Failure::new(Code::Usage, format!("cannot use {NODES}={value}"));
+    match node_count(value) {
+        Ok(_) if is_exact => Err(failure
+            .why("simulated nodes need the controllers and the scheduler, which do not run with --exact")
+            .fix("use `kontiki dev assets` without --exact, or unset the variable")),
+        counted => counted.map(Some).map_err(|why| failure.why(why)),
+    }
 }
 
 fn describe(words: &[OsString], is_exact: bool) -> Result<Described, Failure> {
@@ -273,7 +286,7 @@ fn refusing(words: &[OsString], failure: &Failure) -> Option<Described> {
 }
 
 impl Described {
-    fn config(self) -> Result<ServerConfig, Failure> {
+    fn config(self, nodes: Option<u32>) -> Result<ServerConfig, Failure> {
         let Self { flags, test, access, cluster } = self;
         let address = SocketAddr::new(flags.bind_address, flags.secure_port);
         let listener = TcpListener::bind(address).map_err(|error| {
@@ -299,7 +312,7 @@ impl Described {
             cluster: RequestedSettings { flags: cluster, ..RequestedSettings::default() },
             extra_names: Vec::new(),
             accept_unreadable_secrets: false,
-            extras: Default::default(),
+            extras: Extras { dev: Some(DevOptions { nodes }), ..Extras::default() },
             node_grace: None,
             scheduler: None,
             access,

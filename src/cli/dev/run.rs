@@ -15,9 +15,9 @@ use nix::unistd::Pid;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Dev, Folder, assets};
+use super::{Dev, Folder, NODES, assets, node_count};
 use crate::cli::apply::is_manifest;
-use crate::compose::Server;
+use crate::compose::{DevOptions, Server};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// How long the definitions may take until their resources are served.
@@ -30,6 +30,9 @@ pub(super) struct Run {
     /// Directory or file with CustomResourceDefinitions that exist before the command starts; can be repeated.
     #[arg(long, value_name = "DIR")]
     crds: Vec<PathBuf>,
+    /// Number of simulated nodes, up to 5000, also for the clusters that the command starts with envtest.
+    #[arg(long, env = NODES, value_name = "N", value_parser = node_count)]
+    nodes: Option<u32>,
     /// The command. It gets the variables KUBECONFIG and KUBEBUILDER_ASSETS.
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<OsString>,
@@ -43,7 +46,8 @@ impl Run {
         let definitions = self.definitions()?;
         let folder = Folder::new()?;
         let kubeconfig = folder.0.join("kubeconfig");
-        let config = Dev::config(0, &kubeconfig)?;
+        let mut config = Dev::config(0, &kubeconfig)?;
+        config.extras.dev = Some(DevOptions { nodes: self.nodes });
         let status = run_server(async {
             let server = Server::start(config).await?;
             define(&server.admin(), &definitions).await?;
@@ -51,6 +55,7 @@ impl Run {
             tracing::info!("ready in {ms} ms, {count} CustomResourceDefinitions established");
             let mut command = Command::new(&self.command[0]);
             command.args(&self.command[1..]).env("KUBECONFIG", &kubeconfig).env("KUBEBUILDER_ASSETS", assets);
+            command.envs(self.nodes.map(|count| (NODES, count.to_string())));
             server.until(ended(command, &self.command[0])).await
         })?;
         drop(folder);
