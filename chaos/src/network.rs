@@ -406,6 +406,7 @@ fn kind(request: &PeerRequest) -> &'static str {
         PeerRequest::Remove(_) => "remove",
         PeerRequest::Fetch(..) => "fetch",
         PeerRequest::History(_) => "history",
+        PeerRequest::Summary(_) => "summary",
     }
 }
 

@@ -26,6 +26,21 @@ pub fn inspect(dir: &Path) -> Result<(), Damage> {
     files(&dir.join("history")).try_for_each(|generation| inspect_history(&generation))
 }
 
+/// Inspects the directory of a running store, which has written a snapshot or not. It finds less than [`inspect`], and a file
+/// that is being replaced may look damaged, so the caller should confirm a result.
+///
+/// # Errors
+/// A file is missing or damaged, and the store would not open again.
+pub fn inspect_running(dir: &Path, has_snapshot: bool) -> Result<(), Damage> {
+    log::inspect_open(&dir.join(LOG))?;
+    let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snapshot");
+    match files(&dir.join(SNAPSHOTS)).filter(is_snapshot).max() {
+        Some(path) if is_cut(&path) => Err(Damage::of(path, "the snapshot ends early")),
+        None if has_snapshot => Err(Damage::of(dir.join(SNAPSHOTS), "the last snapshot is missing")),
+        _ => Ok(()),
+    }
+}
+
 fn files(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path())
 }

@@ -18,6 +18,11 @@ const CAUSE_AGE_MAX: Duration = Duration::from_secs(5);
 /// A sync of this length lets a leader miss its heartbeats.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
+/// Number of syncs whose durations are remembered one by one.
+const SYNCS_MAX: usize = 9;
+/// A disk that can be opened and not written fails again within this time.
+const RELAPSE_MAX: Duration = Duration::from_secs(12);
+
 /// The observations since this member started.
 #[derive(Debug)]
 pub struct Vitals {
@@ -28,6 +33,26 @@ pub struct Vitals {
     /// The time from a proposal on this member until the leader has applied it.
     pub replicate: Histogram,
     leaders: Mutex<Leaders>,
+    disk: Mutex<Disk>,
+}
+
+/// The recent behaviour of the disk of the log.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DiskVitals {
+    /// The last syncs, oldest first: the time since each has ended, and its duration.
+    pub syncs: Vec<(Duration, Duration)>,
+    /// How long the sync that is in progress has taken so far.
+    pub pending: Option<Duration>,
+    /// The error because of which this member refuses writes, or has just refused them.
+    pub failure: Option<String>,
+}
+
+#[derive(Debug, Default)]
+struct Disk {
+    syncs: VecDeque<(tokio::time::Instant, Duration)>,
+    pending: Option<tokio::time::Instant>,
+    /// The last error, and when the files were opened again after it.
+    failure: Option<(String, Option<tokio::time::Instant>)>,
 }
 
 #[derive(Debug, Default)]
@@ -101,7 +126,7 @@ impl Cause {
 impl Default for Vitals {
     fn default() -> Self {
         let [fsync, append, replicate] = [(); 3].map(|()| Histogram::new(&BOUNDS));
-        Self { fsync, append, replicate, leaders: Mutex::default() }
+        Self { fsync, append, replicate, leaders: Mutex::default(), disk: Mutex::default() }
     }
 }
 
@@ -116,8 +141,43 @@ impl Vitals {
         self.leaders().counts[cause as usize]
     }
 
+    /// The recent behaviour of the disk.
+    pub fn recent_disk(&self) -> DiskVitals {
+        let disk = self.disk();
+        let failure = disk
+            .failure
+            .as_ref()
+            .filter(|(_, reopened)| reopened.is_none_or(|at| at.elapsed() < RELAPSE_MAX));
+        DiskVitals {
+            syncs: disk.syncs.iter().map(|(ended, took)| (ended.elapsed(), *took)).collect(),
+            pending: disk.pending.map(|began| began.elapsed()),
+            failure: failure.map(|(error, _)| error.clone()),
+        }
+    }
+
+    pub(crate) fn on_disk_failure(&self, error: String) {
+        self.disk().failure = Some((error, None));
+    }
+
+    pub(crate) fn on_reopened(&self) {
+        if let Some((_, reopened)) = &mut self.disk().failure {
+            reopened.get_or_insert_with(tokio::time::Instant::now);
+        }
+    }
+
+    pub(crate) fn on_sync_begun(&self) {
+        self.disk().pending = Some(tokio::time::Instant::now());
+    }
+
     pub(crate) fn on_sync(&self, took: Duration) {
         self.fsync.observe(took);
+        let mut disk = self.disk();
+        if disk.syncs.len() == SYNCS_MAX {
+            disk.syncs.pop_front();
+        }
+        disk.syncs.push_back((tokio::time::Instant::now(), took));
+        disk.pending = None;
+        drop(disk);
         if took >= SLOW_SYNC {
             self.expect(Cause::SlowDisk);
         }
@@ -142,6 +202,10 @@ impl Vitals {
         leaders.elections.push_back(Election { time, term, leader, cause });
         leaders.counts[cause as usize] += 1;
         leaders.omen = None;
+    }
+
+    fn disk(&self) -> MutexGuard<'_, Disk> {
+        self.disk.lock().expect("no panic while the lock is held")
     }
 
     fn leaders(&self) -> MutexGuard<'_, Leaders> {

@@ -160,6 +160,23 @@ pub struct HistoryReply {
     #[prost(bytes = "bytes", tag = "3")]
     pub changes: ::prost::bytes::Bytes,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SummaryRequest {
+    #[prost(message, optional, tag = "1")]
+    pub envelope: ::core::option::Option<Envelope>,
+    /// Whether the sender only measures the round trip, and wants no summary.
+    #[prost(bool, tag = "2")]
+    pub is_probe: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SummaryReply {
+    /// A JSON document. Empty for a probe, and while the member starts or stops.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub summary: ::prost::bytes::Bytes,
+    /// The member's clock in milliseconds since 1970, when the request arrived. Never 0.
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotReply {
     #[prost(message, optional, tag = "1")]
@@ -687,6 +704,29 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("kontiki.peer.v1.Peer", "FetchHistory"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns what the member reports about its own health. Older members do not have
+        /// this method; the sender then reports their health as unknown.
+        pub async fn fetch_summary(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SummaryRequest>,
+        ) -> std::result::Result<tonic::Response<super::SummaryReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kontiki.peer.v1.Peer/FetchSummary",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kontiki.peer.v1.Peer", "FetchSummary"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -784,6 +824,12 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::HistoryRequest>,
         ) -> std::result::Result<tonic::Response<super::HistoryReply>, tonic::Status>;
+        /// Returns what the member reports about its own health. Older members do not have
+        /// this method; the sender then reports their health as unknown.
+        async fn fetch_summary(
+            &self,
+            request: tonic::Request<super::SummaryRequest>,
+        ) -> std::result::Result<tonic::Response<super::SummaryReply>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct PeerServer<T> {
@@ -1372,6 +1418,49 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchHistorySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kontiki.peer.v1.Peer/FetchSummary" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchSummarySvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::SummaryRequest>
+                    for FetchSummarySvc<T> {
+                        type Response = super::SummaryReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SummaryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::fetch_summary(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchSummarySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -78,6 +78,27 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, Damage> {
     Ok(Some(InspectedLog { dir: dir.to_owned(), contents }))
 }
 
+/// Inspects a log that is in use. Its index cannot be read meanwhile, so only the loss of all segments, and a segment that
+/// was cut, are found. A segment that is being created looks like the latter for a moment.
+pub(crate) fn inspect_open(dir: &Path) -> Result<(), Damage> {
+    let numbers = segment::all(dir).map_err(|error| Damage::of(dir.to_owned(), error.to_string()))?;
+    if numbers.is_empty() {
+        return Err(Damage::of(dir.to_owned(), "it contains no segment of the log"));
+    }
+    // The last one may be the next segment, which is allocated in advance.
+    let last = numbers.iter().max().filter(|_| numbers.len() > 1);
+    for path in
+        numbers.iter().filter(|number| Some(*number) != last).map(|number| segment::path(dir, *number))
+    {
+        if let Some(bytes) =
+            fs::metadata(&path).ok().map(|file| file.len()).filter(|bytes| !is_whole(&path, *bytes))
+        {
+            return Err(Damage::of(path, format!("this segment of the log ends after {bytes} bytes")));
+        }
+    }
+    Ok(())
+}
+
 impl InspectedLog {
     /// Whether a snapshot has replaced the beginning of the log. Reads all segments.
     pub(crate) fn is_purged(&self) -> bool {

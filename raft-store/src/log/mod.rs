@@ -33,7 +33,7 @@ pub(crate) use database::Database;
 pub use disk::DiskLog;
 pub use faulty::{Fault, FaultyBackend, FaultyDisk};
 pub use inspect::Damage;
-pub(crate) use inspect::inspect;
+pub(crate) use inspect::{inspect, inspect_open};
 pub use memory::MemBackend;
 pub(crate) use writer::Writer;
 

@@ -245,6 +245,7 @@ impl Committer {
             return;
         }
         let began = Instant::now();
+        self.vitals.on_sync_begun();
         let result = match self.failed {
             Some(kind) => Err(kind),
             None => self.backend.commit(ops).map_err(|error| {

@@ -55,6 +55,8 @@ const LOOK_PAUSE: Duration = Duration::from_millis(250);
 /// the log still has them after a crash.
 const WRITE_AGE: Duration = Duration::from_secs(120);
 const WRITE_BYTES: usize = 2 << 20;
+/// A write that has failed is tried again after this time, so that the status shows a repair soon.
+const RETRY_AGE: Duration = Duration::from_secs(10);
 /// With more unwritten records than this, the disk is too slow, and the history begins again, except for its deletions.
 const RECENT_BYTES_MAX: usize = 128 << 20;
 /// The number of generations into which the retention is divided.
@@ -143,6 +145,11 @@ impl Past {
         self.look().0.oldest()
     }
 
+    /// Whether the last attempt to write the files has failed or found no space.
+    pub fn is_failing(&self) -> bool {
+        self.inventory().is_failing
+    }
+
     /// The size of the files.
     pub fn bytes(&self) -> u64 {
         let generations = self.inventory().generations.clone();
@@ -191,11 +198,12 @@ impl Past {
         let (mut applied, mut writing) = (self.shared.applied(), None::<tokio::task::JoinHandle<()>>);
         let mut tidied = tokio::time::Instant::now();
         loop {
-            let _ = tokio::time::timeout(WRITE_AGE, applied.changed()).await;
+            let age = if self.is_failing() { RETRY_AGE } else { WRITE_AGE };
+            let _ = tokio::time::timeout(age, applied.changed()).await;
             tokio::time::sleep(LOOK_PAUSE).await;
             applied.mark_unchanged();
             let is_full = self.look().0.changed_bytes >= WRITE_BYTES;
-            if (is_full || tidied.elapsed() >= WRITE_AGE)
+            if (is_full || tidied.elapsed() >= age)
                 && writing.as_ref().is_none_or(|task| task.is_finished())
             {
                 let past = self.clone();

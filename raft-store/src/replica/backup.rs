@@ -44,6 +44,11 @@ pub struct Frame {
 }
 
 impl Frozen {
+    /// The changes that are in memory, newest first.
+    pub fn newest_changes(&self) -> impl Iterator<Item = &std::sync::Arc<mvcc::Change>> {
+        self.0.history().iter().rev()
+    }
+
     /// A state without history at the highest feature level. No entry may be newer than `revision`.
     pub fn of(revision: Revision, entries: Vec<std::sync::Arc<mvcc::Entry>>) -> Self {
         assert!(entries.iter().all(|entry| entry.revision <= revision), "no entry is newer than its state");

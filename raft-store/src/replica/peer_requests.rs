@@ -83,6 +83,7 @@ impl Member {
             PeerRequest::Remove(request) => Ok(PeerReply::Remove(self.answer_removal(request).await)),
             PeerRequest::Fetch(request, _) => self.answer_fetch(request).await.map(PeerReply::Fetch),
             PeerRequest::History(_) => Err(Refused::History { what: "the engine has no history".into() }),
+            PeerRequest::Summary(_) => Err(malformed("the engine has no summary")),
         }
     }
 

@@ -501,6 +501,7 @@ impl Replica {
                 RestartCause::Engine(Fatal::Panicked) => return self.factory.alarm.raise("replication"),
                 RestartCause::Engine(Fatal::StorageError(error)) => {
                     tracing::error!(%error, "disk failed, refusing writes until it recovers");
+                    self.factory.vitals.on_disk_failure(error.to_string());
                 }
                 RestartCause::Wrong => self.factory.core().disown(),
             }
@@ -510,6 +511,7 @@ impl Replica {
             }
             drop(member);
             self.running.store(Arc::new(self.factory.again().await));
+            self.factory.vitals.on_reopened();
             match cause {
                 RestartCause::Engine(_) => tracing::info!("disk recovered, accepting writes"),
                 RestartCause::Wrong => {

@@ -98,6 +98,8 @@ pub enum PeerRequest {
     Fetch(message::FetchRequest, SnapshotDestination),
     /// Asks for a part of the history.
     History(message::HistoryRequest),
+    /// Asks what the member reports about its own health.
+    Summary(message::SummaryRequest),
 }
 
 /// The reply to a request of the same name.
@@ -123,6 +125,8 @@ pub enum PeerReply {
     Fetch(SnapshotBody),
     /// To [`PeerRequest::History`].
     History(message::HistoryReply),
+    /// To [`PeerRequest::Summary`]. Its time is 0 if the version of the member does not know the request.
+    Summary(message::SummaryReply),
 }
 
 impl PeerRequest {
@@ -139,6 +143,7 @@ impl PeerRequest {
             Self::Remove(request) => request.envelope.as_ref(),
             Self::Fetch(request, _) => request.envelope.as_ref(),
             Self::History(request) => request.envelope.as_ref(),
+            Self::Summary(request) => request.envelope.as_ref(),
         }
     }
 }

@@ -187,6 +187,10 @@ async fn send(mut client: PeerClient<Channel>, request: PeerRequest) -> Result<P
         PeerRequest::History(request) => {
             PeerReply::History(client.fetch_history(request).await?.into_inner())
         }
+        PeerRequest::Summary(request) => PeerReply::Summary(match client.fetch_summary(request).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => Default::default(),
+            reply => reply?.into_inner(),
+        }),
         PeerRequest::Fetch(request, destination) => {
             let mut chunks = client.fetch_snapshot(request).await?.into_inner();
             if !matches!(chunks.message().await?.and_then(|chunk| chunk.part), Some(Part::Offer(_))) {

@@ -312,6 +312,13 @@ impl Peer for PeerService {
         answered!(self, History(request.into_inner()))
     }
 
+    async fn fetch_summary(
+        &self,
+        request: Request<wire::SummaryRequest>,
+    ) -> Result<Response<wire::SummaryReply>, Status> {
+        answered!(self, Summary(request.into_inner()))
+    }
+
     type FetchSnapshotStream = BoxStream<'static, Result<wire::SnapshotChunk, Status>>;
 
     async fn fetch_snapshot(

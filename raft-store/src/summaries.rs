@@ -1,0 +1,37 @@
+//! Passes the requests of other members for a summary to the owner of the store. The store does not interpret a summary.
+//!
+//! The requests do not involve the engine, so a member also answers while its disk has failed or its state is wrong.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::peer::{SummaryReply, SummaryRequest};
+use tokio::sync::{mpsc, oneshot};
+
+/// Number of requests that may wait for the owner. Each other member sends one at a time.
+const WAITING_MAX: usize = 16;
+
+/// The channel to the owner of a store.
+#[derive(Debug, Default)]
+pub struct Summaries(Mutex<Option<mpsc::Sender<oneshot::Sender<Bytes>>>>);
+
+impl Summaries {
+    /// Returns the requests from now on. The receiver of an earlier call gets no more.
+    pub fn requests(&self) -> mpsc::Receiver<oneshot::Sender<Bytes>> {
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        receiver
+    }
+
+    /// The summary in the reply is empty if the owner gives none. `now` is the time since 1970.
+    pub(crate) async fn answer(&self, request: &SummaryRequest, now: Duration) -> SummaryReply {
+        let owner = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (sender, answer) = oneshot::channel();
+        let summary = match owner.filter(|_| !request.is_probe).map(|owner| owner.try_send(sender)) {
+            Some(Ok(())) => answer.await.unwrap_or_default(),
+            Some(Err(_)) | None => Bytes::new(),
+        };
+        SummaryReply { summary, time_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX).max(1) }
+    }
+}
