@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use values::metrics::{Text, label};
 
-pub use quarantine::Quarantine;
+pub use quarantine::{Quarantine, set_aside};
 
 /// Pause after the first panic. Each further panic doubles it.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -34,6 +34,9 @@ const STABLE: Duration = Duration::from_secs(600);
 
 /// The panics of this process by component.
 static COUNTS: Mutex<BTreeMap<&str, u64>> = Mutex::new(BTreeMap::new());
+
+/// The last series of panics of each component: their number, and the time of the last one.
+static SERIES: Mutex<BTreeMap<&str, (u64, Instant)>> = Mutex::new(BTreeMap::new());
 
 /// The back-off of one task.
 pub struct Attempts {
@@ -132,6 +135,14 @@ pub fn count(component: &str) -> u64 {
     counts().get(component).copied().unwrap_or(0)
 }
 
+/// The components that are likely to panic again, each with its number of panics in a row. A series ends after twice the
+/// longest pause.
+pub fn series() -> Vec<(&'static str, u64)> {
+    let all = SERIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let lasting = all.iter().filter(|(_, (_, last))| last.elapsed() < 2 * PAUSE_MAX);
+    lasting.map(|(component, (count, _))| (*component, *count)).collect()
+}
+
 /// Writes the metric with the panics of this process.
 pub fn write(out: &mut Text) {
     let name = "kontiki_panics_total";
@@ -153,6 +164,11 @@ fn report(component: &'static str, subject: &dyn Display, panic: &(dyn Any + Sen
         return;
     }
     *counts().entry(component).or_default() += 1;
+    let mut all = SERIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let before =
+        all.get(component).filter(|(_, last)| last.elapsed() < 2 * PAUSE_MAX).map_or(0, |last| last.0);
+    all.insert(component, (before + 1, Instant::now()));
+    drop(all);
     let message =
         panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
     let object = Some(subject.to_string()).filter(|object| !object.is_empty());
@@ -207,6 +223,9 @@ mod tests {
         });
         assert_eq!(result.await, Some(Some(2)));
         assert_eq!((tokens.len(), count("stateful")), (2, 1));
+        assert!(series().contains(&("stateful", 1)));
+        tokio::time::advance(2 * PAUSE_MAX).await;
+        assert!(!series().contains(&("stateful", 1)));
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::time::Instant;
 
@@ -14,21 +14,44 @@ const PANICS_MAX: u32 = 2;
 /// Number of objects that are remembered. The one whose last panic is the oldest is forgotten first.
 const OBJECTS_MAX: usize = 4096;
 
+type Objects = Mutex<BTreeMap<String, Panics>>;
+
+/// The quarantines of this process that have set an object aside.
+static IN_USE: Mutex<Vec<Weak<Objects>>> = Mutex::new(Vec::new());
+
 /// The objects that caused panics in one component, by their uids. Clones share them.
 #[derive(Clone, Default)]
-pub struct Quarantine(Arc<Mutex<BTreeMap<String, Panics>>>);
+pub struct Quarantine(Arc<Objects>);
 
 struct Panics {
     count: u32,
     last: Instant,
+    /// The name of the object, until it is tried again.
+    set_aside: Option<String>,
+}
+
+/// The objects that the running components of this process leave out, with their uids and names. They may have been deleted.
+pub fn set_aside() -> BTreeMap<String, String> {
+    let in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let mut found = BTreeMap::new();
+    for quarantine in in_use.iter().filter_map(Weak::upgrade).map(Quarantine) {
+        let objects = quarantine.lock();
+        found.extend(
+            objects.iter().filter_map(|(uid, panics)| Some((uid.clone(), panics.set_aside.clone()?))),
+        );
+    }
+    found
 }
 
 impl Quarantine {
     /// Whether the component must leave the object out. After ten minutes, its next change is tried.
     pub fn has(&self, uid: &str) -> bool {
-        self.lock()
-            .get(uid)
-            .is_some_and(|panics| panics.count >= PANICS_MAX && panics.last.elapsed() < STABLE)
+        self.lock().get_mut(uid).is_some_and(|panics| {
+            if panics.last.elapsed() >= STABLE {
+                panics.set_aside = None;
+            }
+            panics.set_aside.is_some()
+        })
     }
 
     /// Runs work that changes the shared state for one object. A panic counts against the object, and continues.
@@ -49,8 +72,14 @@ impl Quarantine {
         {
             all.remove(&oldest);
         }
-        all.insert(uid.to_owned(), Panics { count, last });
+        let set_aside = (count >= PANICS_MAX).then(|| subject.to_string());
+        all.insert(uid.to_owned(), Panics { count, last, set_aside });
+        drop(all);
         if count >= PANICS_MAX {
+            let (mut in_use, own) =
+                (IN_USE.lock().unwrap_or_else(PoisonError::into_inner), Arc::downgrade(&self.0));
+            in_use.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&own));
+            in_use.push(own);
             tracing::error!(object = %subject, uid, "setting aside an object that causes panics");
         }
     }
@@ -70,6 +99,10 @@ async fn an_object_is_set_aside_after_its_second_panic_and_tried_again_later() {
     quarantine.blaming("a", "", || ());
     assert!(fail().is_none() && quarantine.has("a") && !quarantine.has("b"));
     tokio::time::advance(STABLE).await;
+    assert!(set_aside().contains_key("a"), "it stays out until it changes");
     assert!(!quarantine.has("a"));
+    assert!(!set_aside().contains_key("a"));
     assert!(fail().is_none() && quarantine.has("a"));
+    drop(quarantine);
+    assert!(!set_aside().contains_key("a"), "its component has ended");
 }

@@ -332,6 +332,13 @@ impl Follower {
         if self.reported.insert(object.clone(), metadata.uid.clone()).as_ref() != Some(&metadata.uid) {
             tracing::warn!(%resource, %object, %error, "cannot decode an object, keeping its last readable state");
         }
+        crate::undecoded::note(crate::undecoded::Undecoded {
+            resource: self.source.resource.clone(),
+            namespace: metadata.namespace.clone(),
+            name: metadata.name.clone(),
+            resource_version: metadata.resource_version.clone(),
+            error: error.to_string(),
+        });
         Ok((metadata, length))
     }
 }

@@ -27,6 +27,7 @@ pub mod resource;
 mod shared;
 pub mod shell;
 pub mod turns;
+pub mod undecoded;
 pub mod watch;
 
 #[cfg(test)]

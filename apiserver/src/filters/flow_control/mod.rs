@@ -234,6 +234,10 @@ impl FlowControl {
 }
 
 impl ActiveSchema {
+    pub(crate) fn level_name(&self) -> &str {
+        &self.level.name
+    }
+
     /// Adds the UIDs of the FlowSchema and priority level to the response headers.
     pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
         for (name, uid) in [(&LEVEL_UID, &self.level.header), (&SCHEMA_UID, &self.uid)] {

@@ -28,6 +28,10 @@ pub(crate) struct Activity {
     watches: Mutex<Vec<Weak<Watch>>>,
     /// The watches that ended because they were too slow, and because their revision was compacted.
     cut: [AtomicU64; 2],
+    /// The lists that came over the network, by user, program and resource.
+    pub(crate) lists: super::recent::Recent,
+    /// The requests that got no seats, by priority level.
+    pub(crate) throttled: super::recent::Recent,
 }
 
 /// One program of one user.

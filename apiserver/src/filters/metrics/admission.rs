@@ -84,11 +84,16 @@ pub(crate) struct AdmissionMetrics {
     validation_times: HistogramFamily,
     mutations: CounterFamily,
     mutation_times: HistogramFamily,
+    /// The calls of a second or more, and those without an answer, by webhook.
+    pub(super) slow: super::recent::Recent,
+    pub(super) failed: super::recent::Recent,
 }
 
 impl Default for AdmissionMetrics {
     fn default() -> Self {
         Self {
+            slow: super::recent::Recent::default(),
+            failed: super::recent::Recent::default(),
             requests: CounterFamily::new(
                 "apiserver_admission_webhook_request_total",
                 "Number of requests to admission webhooks.",
@@ -199,6 +204,12 @@ impl AdmissionMetrics {
             WebhookOutcome::FailedOpen => (503, "calling_webhook_error", false),
             WebhookOutcome::FailedClosed => (503, "calling_webhook_error", true),
         };
+        if matches!(answered, WebhookOutcome::FailedOpen | WebhookOutcome::FailedClosed) {
+            self.failed.count(&[webhook]);
+        }
+        if took.as_secs() >= 1 {
+            self.slow.count(&[webhook]);
+        }
         let of = format!("name=\"{webhook}\",operation=\"{operation}\"");
         self.requests.add(format!("code=\"{code}\",{of},rejected=\"{is_refused}\",type=\"{kind}\""));
         self.durations.add(format!("{of},rejected=\"{is_refused}\",type=\"{kind}\""), took);

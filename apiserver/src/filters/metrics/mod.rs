@@ -9,6 +9,7 @@ mod clients;
 mod flow;
 mod health;
 pub(crate) mod memory;
+pub(crate) mod recent;
 pub(crate) mod store;
 pub(crate) mod text;
 pub(crate) mod trends;
@@ -222,6 +223,16 @@ pub(crate) struct Metrics {
     pub(crate) activity: activity::Activity,
     pub(crate) health: health::HealthMetrics,
     pub(crate) trends: trends::Trends,
+}
+
+impl Metrics {
+    /// What has strained this server in the last half minute.
+    pub(crate) fn strain(&self) -> schema::Tree {
+        json_tree::json!({
+            "lists": self.activity.lists.report(), "throttled": self.activity.throttled.report(),
+            "slowWebhooks": self.admission.slow.report(), "failedWebhooks": self.admission.failed.report(),
+        })
+    }
 }
 
 impl Default for Metrics {

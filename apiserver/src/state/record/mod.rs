@@ -147,6 +147,14 @@ impl Record {
     ) {
         let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
         self.client = Some((self.server.metrics.activity.client(&user.name, agent), info.verb == "list"));
+        // A further page of a list is no list of its own.
+        if info.verb == "list"
+            && peer.is_some()
+            && !uri.query().is_some_and(|query| query.contains("continue="))
+        {
+            let program = agent.split(['/', ' ']).next().unwrap_or_default();
+            self.server.metrics.activity.lists.count(&[&user.name, program, &info.resource, &info.namespace]);
+        }
         let Some(audit) = &self.server.config.audit else { return };
         self.draft = audit.begin(RequestFacts {
             audit_id: self.audit_id.clone(),
