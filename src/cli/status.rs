@@ -1,6 +1,4 @@
-//! `kontiki status`: collects the facts about a cluster from one of its servers, and prints them.
-
-use std::time::Duration;
+//! `kontiki status`: asks one of the servers of a cluster for its health, and prints the answer.
 
 use clap::Args;
 use command::failure::{Code, Failure, Step};
@@ -8,28 +6,26 @@ use command::process::run;
 use command::terminal::line;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use kontiki_backup::request::{Report, Request};
-use kontiki_cluster::certificates;
 use kontiki_cluster::peers::Membership;
-use kontiki_cluster::status::{Facts, LOG, RECOVER, failing_pods};
+use kontiki_cluster::status::{Finding, Health, LOG, Name, RECOVER, RENEW, RESTART};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
 
 use super::member::{self, Connection, Output};
 use super::table;
 
-const ANSWER_MAX: Duration = Duration::from_secs(15);
 const FINDINGS_SHOWN_MAX: usize = 20;
 /// The commands in advice that find their cluster as this one does, and those that only know kubeconfigs.
-const OF_OPERATORS: [&str; 6] = [
+const OF_OPERATORS: [&str; 7] = [
     "kontiki member ",
     "kontiki backup schedule ",
+    "kontiki backup create ",
     "kontiki cert ",
     "kontiki secrets ",
     "kontiki upgrade ",
     "kontiki volume ",
 ];
-const OF_USERS: [&str; 3] = ["kubectl ", "kontiki config set volume-", "kontiki top "];
+const OF_USERS: [&str; 4] = ["kubectl ", "kontiki config set ", "kontiki top ", "kontiki history "];
 
 #[derive(Debug, Args)]
 pub(super) struct Status {
@@ -43,11 +39,15 @@ pub(super) struct Status {
 impl Status {
     pub(super) fn run(self) -> Result<(), Failure> {
         let mut json = run(async {
-            if self.connection.is_on_server()? {
-                return Ok(self.facts().await?.json(Timestamp::now()));
+            // The join token works also when the administrator has lost the access to the API.
+            if self.connection.is_on_server()?
+                && let Some(status) = self.connection.members()?.status().await?
+            {
+                return Ok(status);
             }
             self.connection.api()?.status().await
         })?;
+        complete(&mut json);
         for finding in json.get_mut("findings").and_then(Value::as_array_mut).into_iter().flatten() {
             finding["fix"] = json!(self.advice(finding)?);
         }
@@ -55,31 +55,9 @@ impl Status {
         match text(&json["health"]) {
             "healthy" => Ok(()),
             "degraded" => Err(Failure::new(Code::Degraded, "the cluster is degraded")),
+            "unknown" => Err(Failure::new(Code::Unknown, "the health of the cluster is unknown")),
             _ => Err(Failure::new(Code::Unavailable, "the cluster is unavailable")),
         }
-    }
-
-    /// The join token works also when the administrator has lost the access to the API.
-    async fn facts(&self) -> Result<Facts, Failure> {
-        let members = self.connection.members()?;
-        let backups = match tokio::time::timeout(ANSWER_MAX, members.backups(&Request::Report)).await {
-            Ok(report) => report?,
-            // Whether the server or the place of its backups is silent shows below.
-            Err(_) => {
-                let failure =
-                    Failure::new(Code::TimedOut, format!("they were not listed within {ANSWER_MAX:?}"));
-                Report { failure: Some(failure), ..Report::default() }
-            }
-        };
-        let servers = tokio::time::timeout(ANSWER_MAX, members.list()).await.map_err(|_| {
-            Failure::new(Code::Unavailable, "the server does not answer")
-                .fix("see its log, or ask another one with --server")
-        })??;
-        let certificates = certificates::list(&self.connection.data_dir, Timestamp::now())?;
-        let mut facts = Facts { servers, backups, certificates, ..Facts::default() };
-        let client = self.connection.client()?;
-        facts.ask_api(&client, async { failing_pods(&client).await.ok() }).await;
-        Ok(facts)
     }
 
     /// The advice of a finding, with commands that reach the cluster of this one.
@@ -89,14 +67,27 @@ impl Status {
             if let Some(restart) = local.restart_of(text(&finding["server"])) {
                 return Ok(restart);
             }
-            match fix {
-                LOG => return Ok(local.logs()),
-                RECOVER => return Ok("start or connect the other servers".to_owned()),
-                _ => {}
+            if fix == RECOVER {
+                return Ok("start or connect the other servers".to_owned());
+            }
+            let host = text(&finding["subject"]).strip_prefix("server/").unwrap_or_default();
+            let renew = format!("kontiki cert rotate{}", self.connection.flags());
+            for (of_host, of_machine) in [(LOG, local.logs()), (RESTART, local.restart(host)), (RENEW, renew)]
+            {
+                if let Some((before, _)) = fix.split_once(of_host) {
+                    let before = before
+                        .strip_suffix(&format!(" on {host}: "))
+                        .map_or(before.to_owned(), |rest| format!("{rest}: "));
+                    return Ok(before + &of_machine);
+                }
             }
         }
-        let ends_with =
-            |commands: &[&str]| commands.iter().any(|command| fix.contains(command)) && !fix.contains('`');
+        // A command with sudo is for the host that the advice names.
+        let ends_with = |commands: &[&str]| {
+            commands.iter().any(|command| fix.contains(command))
+                && !fix.contains('`')
+                && !fix.contains("sudo ")
+        };
         Ok(match fix {
             _ if ends_with(&OF_OPERATORS) => format!("{fix}{}", self.connection.flags()),
             _ if ends_with(&OF_USERS) => format!("{fix}{}", self.connection.kubectl_flags()),
@@ -105,7 +96,25 @@ impl Status {
     }
 }
 
-/// The text for a status in JSON. A server of `kontiki dev` reports nothing but its health.
+/// Says in the answer of an earlier version that it has not checked the other servers, nor the disks of its own.
+fn complete(status: &mut Value) {
+    if status.get("servers").is_some() || items(&status["members"]).is_empty() {
+        return;
+    }
+    let what = "the asked server has an earlier version, which checks no disks and no other server";
+    let finding = Finding::new(
+        Name::CheckIncomplete,
+        "check/servers",
+        what,
+        "upgrade the servers: kontiki upgrade plan",
+    );
+    if status["health"] == Health::Healthy.as_str() {
+        status["health"] = json!(Health::Unknown);
+    }
+    status["findings"] = items(&status["findings"]).iter().cloned().chain([json!(finding)]).collect();
+}
+
+/// The text for a status in JSON. A server of `kontiki dev` has no members.
 fn page(status: &Value) -> Result<String, Failure> {
     let servers = Membership::deserialize(status).step("cannot read the answer of the server")?;
     let mut lines = vec![format!("Cluster       {}", line(text(&status["health"])))];
@@ -113,13 +122,19 @@ fn page(status: &Value) -> Result<String, Failure> {
         let tolerance =
             servers.may_fail().map_or("no quorum".to_owned(), |count| format!("{count} may fail"));
         lines.push(format!("Servers       {} voting, {tolerance}", servers.voters()));
-        lines.extend(summary(status).iter().map(|one| line(one)));
+    }
+    lines.extend(summary(status).iter().map(|one| line(one)));
+    if !servers.members.is_empty() {
         lines.push(format!("\n{}", member::table(&servers)));
     }
     let findings = items(&status["findings"]);
     for finding in findings.iter().take(FINDINGS_SHOWN_MAX) {
         // Messages contain what users wrote, which must not control the terminal.
-        lines.push(format!("\n{}\n  next  {}", line(text(&finding["what"])), line(text(&finding["fix"]))));
+        let [name, severity, what, fix] =
+            ["name", "severity", "what", "fix"].map(|field| line(text(&finding[field])));
+        // Earlier versions name no findings.
+        let head = if name.is_empty() { String::new() } else { format!("{severity} {name}: ") };
+        lines.push(format!("\n{head}{what}\n  next  {fix}"));
     }
     lines.extend(
         (findings.len() > FINDINGS_SHOWN_MAX)
@@ -147,7 +162,13 @@ fn summary(status: &Value) -> Vec<String> {
     let verified = if backups["last"]["verified"].is_null() { "not verified" } else { "verified" };
     let last = seconds(&backups["last"]["time"]).map(|time| format!("{time}, {verified}"));
     let archive = backups["archivesTo"].as_str().map(|dir| format!("; changes are archived to {dir}"));
-    lines.push(format!("Backup        {}{}", last.as_deref().unwrap_or("none"), archive.unwrap_or_default()));
+    if !backups.is_null() {
+        lines.push(format!(
+            "Backup        {}{}",
+            last.as_deref().unwrap_or("none"),
+            archive.unwrap_or_default()
+        ));
+    }
     if !store.is_null() {
         lines.push(format!(
             "History       reaches back to {}",

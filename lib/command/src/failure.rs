@@ -34,6 +34,8 @@ pub enum Code {
     Damaged = 10,
     /// The versions of two programs do not fit.
     Skew = 11,
+    /// Nothing is known to be wrong, but a part of the cluster could not be checked.
+    Unknown = 12,
     /// A signal has ended the command.
     Interrupted = 130,
 }

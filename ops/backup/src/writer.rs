@@ -63,6 +63,11 @@ impl Writer {
         self.failed.as_ref().map(|(failure, _)| failure).or(self.stopped.as_ref()).cloned()
     }
 
+    /// The backup whose archive is being written.
+    pub(crate) fn backup(&self) -> Option<Backup> {
+        self.open.as_ref().map(|open| open.backup.clone())
+    }
+
     /// Appends a frame, and returns whether an archive has all published changes. A new backup begins from a confirmed state when
     /// one is due, or when the history in memory no longer reaches back to the end of the archive.
     pub(crate) fn step(

@@ -18,7 +18,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 const AUTHORITY_WARNING: SignedDuration = SignedDuration::from_hours(24 * 365);
 
 /// A certificate, as `kontiki cert list` shows it.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CertificateInfo {
     /// The common name of the subject.
@@ -41,21 +41,35 @@ pub struct CertificateInfo {
 /// # Errors
 /// There are none, or they cannot be read.
 pub fn list(data_dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Failure> {
-    let mut found = Vec::new();
-    for (dir, renewal) in folders(data_dir) {
-        for file in files(&dir)? {
-            let pem = std::fs::read(&file).step(&format!("cannot read {}", file.display()))?;
-            found.extend(
-                CertificateSummary::from_pem(&pem).map(|described| listed(described, file, renewal, now)),
-            );
-        }
-    }
+    let found = read(&folders(data_dir), now)?;
     if found.is_empty() {
         return Err(Failure::new(
             Code::NotFound,
             format!("there are no certificates in {}", data_dir.display()),
         )
         .fix("run the command on a host with `kontiki server` or `kontiki agent`, or set --data-dir"));
+    }
+    Ok(found)
+}
+
+/// Lists the certificates of the server with this directory, and those of its worker node. `kontiki dev` has no folder `server`.
+pub(crate) fn of_server(dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Failure> {
+    match dir.parent().filter(|_| dir.ends_with("server")) {
+        Some(data_dir) => list(data_dir, now),
+        None => read(&[(dir.join("pki"), |described| renewal(described.until))], now),
+    }
+}
+
+/// The next to expire come first.
+fn read(folders: &[(PathBuf, RenewalTime)], now: Timestamp) -> Result<Vec<CertificateInfo>, Failure> {
+    let mut found = Vec::new();
+    for (dir, renewal) in folders {
+        for file in files(dir)? {
+            let pem = std::fs::read(&file).step(&format!("cannot read {}", file.display()))?;
+            found.extend(
+                CertificateSummary::from_pem(&pem).map(|described| listed(described, file, *renewal, now)),
+            );
+        }
     }
     found.sort_by(|one, other| (one.expires, &one.identity).cmp(&(other.expires, &other.identity)));
     Ok(found)

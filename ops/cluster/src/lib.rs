@@ -12,9 +12,12 @@
 //! | `tokens`, `server_token`, `invitation` | the tokens with which hosts join |
 //! | `clock`, `skew`, `node_name` | check the clock, the version and the name of a host that joins |
 //! | `client`, `transport`, `servers`, `administration`, `kubeconfig` | API clients: in memory, over TLS, and from a kubeconfig |
-//! | `node`, `annotation` | read and annotate Node objects |
+//! | `node`, `annotation`, `node_report` | read and annotate Node objects, and report the problems of a host in them |
+//! | `disk_space` | the limits for the space on a disk, and its trend |
 //! | `manifests` | applies the files in the directory `manifests` of a server |
+//! | `rehearsal` | turns the state in a backup into that of a copy |
 //! | `status` | the health of the cluster, for `kontiki status`, the web page and the metrics |
+//! | `notify` | sends findings and heartbeats to the URLs in the settings |
 
 pub mod administration;
 pub mod advertising;
@@ -24,6 +27,7 @@ pub mod client;
 pub mod clock;
 pub mod config;
 pub mod data_dir;
+mod disk_space;
 pub mod flag_settings;
 pub mod inventory;
 mod invitation;
@@ -33,7 +37,10 @@ pub mod kubeconfig;
 pub mod manifests;
 pub mod node;
 pub mod node_name;
+pub mod node_report;
+pub mod notify;
 pub mod peers;
+pub mod rehearsal;
 pub mod renewal;
 pub mod server_token;
 pub mod servers;

@@ -7,10 +7,12 @@
 pub(crate) mod contacts;
 mod events;
 mod join;
+pub(crate) mod links;
 pub(crate) mod members;
 mod moving;
 mod pages;
 mod requests;
+mod retransmits;
 mod token_client;
 mod upgrade;
 
@@ -35,7 +37,9 @@ use crate::server_token::{self, AcceptedToken};
 
 use contacts::Contacts;
 pub use join::Join;
+use links::Links;
 pub use members::{ListedMember, Members, Membership, Role};
+pub use pages::StatusPage;
 pub use token_client::server_of;
 
 /// The file that contains this server's number.
@@ -70,6 +74,7 @@ pub struct Peers {
     material: Arc<PeerMaterial>,
     transport: Arc<Grpc>,
     pub(crate) contacts: Arc<Contacts>,
+    pub(crate) links: Arc<Links>,
     config: PeersConfig,
 }
 
@@ -93,13 +98,14 @@ impl Peers {
         let now = jiff::Timestamp::now();
         let material = PeerMaterial::load_or_create(&dir.join("pki"), PEER_NAME, now)
             .step("cannot prepare the peer certificates")?;
-        let transport = Arc::new(Grpc::new(material.client().step("cannot use the peer certificate")?));
+        let tls = material.client().step("cannot use the peer certificate")?;
         let member = member_id(dir, config.join.is_some())?;
         Ok(Self {
             dir: dir.to_owned(),
             member,
+            transport: Arc::new(Grpc::new(tls.clone())),
+            links: Arc::new(Links::new(Grpc::new(tls), material.cluster(), member)),
             material: Arc::new(material),
-            transport,
             contacts: Arc::default(),
             config,
         })
@@ -309,11 +315,13 @@ impl Peers {
         authority: &Authority,
         backups: Backups,
         keys: tokio::sync::mpsc::Sender<crate::keys::rotation::PendingRequest>,
+        status: StatusPage,
     ) -> Result<(OwnPages, AcceptedToken), Failure> {
         let token = JoinToken::load_or_create(&self.dir.join(server_token::FILE), authority)
             .step("cannot prepare the join token")?;
         let token = AcceptedToken::new(token);
-        let pages = pages::pages(token.clone(), self.dir.clone(), backups, keys, self.contacts.clone());
+        let pages =
+            pages::pages(token.clone(), self.dir.clone(), backups, keys, (self.contacts.clone(), status));
         Ok((pages, token))
     }
 }

@@ -81,7 +81,12 @@ impl ExistingCluster {
     /// The command that starts a host, if it exists and does not run.
     pub fn restart_of(&self, host: &str) -> Option<String> {
         let host = self.0.named(host).filter(|host| host.dir().exists() && running(host).is_none())?;
-        Some(about(&format!("restart {}", host.name), self.name()))
+        Some(self.restart(&host.name))
+    }
+
+    /// The command that restarts a host.
+    pub fn restart(&self, host: &str) -> String {
+        about(&format!("restart {host}"), self.name())
     }
 
     /// The command that shows the log.

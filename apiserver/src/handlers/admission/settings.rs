@@ -1,7 +1,7 @@
 //! Refuses settings of the cluster that the servers would ignore, or that would hide objects.
 
 use super::{Operation, Review};
-use crate::resources::settings::{NAME, OF_ACCESS, Settings, Tokens};
+use crate::resources::settings::{NAME, OF_ACCESS, Settings, Tokens, receivers};
 use crate::resources::status::{ApiError, ApiResult};
 use api_objects::{copies, volume_backups};
 use kinds::{field, tree};
@@ -41,8 +41,8 @@ fn conflicts(review: &Review<'_>, object: &Tree, wanted: &Settings) -> ApiResult
     let (present, mut errors) = (server.settings.load_full(), Vec::new());
     let mut refuse =
         |name: &str, why: String| errors.push(field::forbidden(&field::Path::new("data").key(name), why));
-    // A server without a host never has peers.
-    let lacks = |feature| server.config.host.is_some() && !server.store.has(feature);
+    let has_peers = server.config.host.as_ref().is_some_and(|host| host.has_peers());
+    let lacks = |feature| has_peers && !server.store.has(feature);
     // A cluster that has the value without the level can still change its other settings.
     if lacks(Feature::IngressAnnotations) && wanted.applies_annotations && !present.applies_annotations {
         refuse("ingress-annotations", UNCOMMITTED.to_owned());
@@ -52,6 +52,12 @@ fn conflicts(review: &Review<'_>, object: &Tree, wanted: &Settings) -> ApiResult
     }
     if lacks(Feature::VolumeCopies) && wanted.backs_up_volumes && !present.backs_up_volumes {
         refuse(volume_backups::SETTING.0, UNCOMMITTED.to_owned());
+    }
+    if lacks(Feature::VolumeCopies) {
+        let is_set =
+            |name: &&str| object["data"][*name].as_str().is_some_and(|value| !value.trim().is_empty());
+        let given = [receivers::NOTIFY, receivers::HEARTBEAT].into_iter().filter(is_set);
+        given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
     if lacks(Feature::AccessSettings) {
         let given = OF_ACCESS.into_iter().filter(|name| object["data"].get(*name).is_some());

@@ -148,6 +148,11 @@ fn carrier(dir: &Path) -> Result<Keyring, Failure> {
     Ok(Keyring::derived(&secret, "kontiki encryption key transport"))
 }
 
+/// Whether a new key was offered to the servers, and has not become the current one.
+pub(crate) fn is_offered(view: &View) -> bool {
+    Offer::of(view).is_some_and(|(offer, _)| offer.state != "current")
+}
+
 impl Keys {
     /// Takes the step that the state of this server asks for. It blocks.
     pub fn adopt(&self) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use apiserver::signing::SERVERS;
 use command::failure::{Code, Failure, Step, with_causes};
 use http::Method;
 use json_tree::Value;
-use raft_store::Store;
+use raft_store::{MemberLevel, Store};
 use serde::{Deserialize, Serialize};
 
 use super::contacts::{Contacts, LastContact};
@@ -21,6 +21,7 @@ use crate::kubeconfig::Remote;
 use client::PageClient;
 
 pub(super) const PATH: &str = "/kontiki/v1/members";
+pub(super) const STATUS_PATH: &str = "/kontiki/v1/status";
 pub(super) const TRANSFER_PATH: &str = "/kontiki/v1/transfer-leader";
 pub(super) const DRAFT_PATH: &str = "/kontiki/v1/token-draft";
 /// How long a server may take to answer. An election and a membership change fit into this.
@@ -171,6 +172,25 @@ pub(crate) fn membership(store: &Store, asked: Vec<LastContact>) -> Membership {
     Membership { members: asked.into_iter().map(listed).collect() }.without_former_leader()
 }
 
+/// The word that selects this server in a command, as [`Membership::handle`] gives it at any server.
+pub(crate) fn own_handle(store: &Store) -> Option<String> {
+    let silent = |member| {
+        (
+            MemberLevel {
+                member,
+                supported: Err(String::new()),
+                last_index: None,
+                version: None,
+                skew_ms: None,
+            },
+            None,
+        )
+    };
+    let all = membership(store, store.members().into_iter().map(silent).collect());
+    let id = store.own_member()?.id.to_string();
+    Some(all.members.iter().find(|member| member.id == id).map_or(&*id, |own| all.handle(own)).to_owned())
+}
+
 /// The names that the servers have published, by their numbers. They are known also without a quorum.
 fn names(store: &Store) -> BTreeMap<String, String> {
     let view = store.view();
@@ -267,13 +287,27 @@ impl Members {
         let body = match self.0.ask(&Method::GET, PATH, ANSWER_MAX).await {
             // Earlier versions show the servers to a kubeconfig only as a part of the status.
             Err(failure) if failure.code() == Code::Skew as u8 => {
-                self.0.ask(&Method::GET, "/kontiki/v1/status", ANSWER_MAX).await?
+                self.0.ask(&Method::GET, STATUS_PATH, ANSWER_MAX).await?
             }
             body => body?,
         };
         serde_json::from_slice(&body)
             .map(Membership::without_former_leader)
             .step("cannot read the answer of the server")
+    }
+
+    /// The status of the cluster. `None` if this client has no join token, or if the version of the server does not accept it
+    /// for this page.
+    ///
+    /// # Errors
+    /// The server does not answer, or refuses the token.
+    pub async fn status(&self) -> Result<Option<Value>, Failure> {
+        let PageClient::Token(client) = &self.0 else { return Ok(None) };
+        match client.get_once(STATUS_PATH, ANSWER_MAX).await? {
+            Some(body) => serde_json::from_slice(&body).step("cannot read the answer of the server"),
+            // Every version answers this page, so it tells a wrong token from an earlier version.
+            None => self.list().await.map(|_| None),
+        }
     }
 
     /// The servers of the cluster, for a command that cannot work without a quorum.

@@ -13,6 +13,7 @@ use access::authn::{self, Bearer};
 use access::pki::JoinToken;
 use apiserver::{Authorized, OwnPageResponse, OwnPages};
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use http::Method;
 use kontiki_backup::schedule::Backups;
 use raft_store::{MemberId, MembershipError, Store};
@@ -30,15 +31,19 @@ const INVITED_USER: &str = "kontiki:server-token:";
 /// Any client can send an unknown token, so the server logs one at this interval. The audit log has all of them.
 const REFUSAL_LOGGED_EVERY: Duration = Duration::from_secs(10);
 
+/// Computes the status of the cluster; `None` while the server starts or stops.
+pub type StatusPage = Arc<dyn Fn() -> BoxFuture<'static, Option<json_tree::Value>> + Send + Sync>;
+
 /// Builds the handler for all pages.
 pub(super) fn pages(
     token: AcceptedToken,
     dir: PathBuf,
     backups: Backups,
     keys: tokio::sync::mpsc::Sender<PendingRequest>,
-    contacts: Arc<Contacts>,
+    (contacts, status): (Arc<Contacts>, StatusPage),
 ) -> OwnPages {
-    let pages = Arc::new(Pages { token, dir, backups, keys, contacts, refusal_logged: Mutex::default() });
+    let pages =
+        Arc::new(Pages { token, dir, backups, keys, contacts, status, refusal_logged: Mutex::default() });
     Arc::new(move |parts, peer| {
         let page = Page::of(&parts.method, parts.uri.path())?;
         let shown = match authn::bearer(&parts.headers) {
@@ -46,10 +51,11 @@ pub(super) fn pages(
             Ok(Bearer::None) | Err(_) => String::new(),
         };
         let is_authorized = parts.extensions.get::<Authorized>().is_some();
-        let is_ours = if page == Page::Join {
-            !is_authorized
-        } else {
-            is_authorized || JoinToken::parse(&shown).is_some()
+        let is_ours = match page {
+            Page::Join => !is_authorized,
+            // The API server has this page for its users.
+            Page::Status => !is_authorized && JoinToken::parse(&shown).is_some(),
+            _ => is_authorized || JoinToken::parse(&shown).is_some(),
         };
         if !is_ours {
             return None;
@@ -72,6 +78,7 @@ struct Pages {
     backups: Backups,
     keys: tokio::sync::mpsc::Sender<PendingRequest>,
     contacts: Arc<Contacts>,
+    status: StatusPage,
     /// When the last unknown token was logged.
     refusal_logged: Mutex<Option<Instant>>,
 }
@@ -103,6 +110,10 @@ impl Pages {
             Page::Keys => requests::keys(query, self.keys.clone()).await,
             Page::Join => join::page(&self.dir, store),
             Page::Members => members::page(store, &self.contacts).await,
+            Page::Status => match (self.status)().await {
+                Some(status) => (200, status.to_string()),
+                None => (503, "the server is starting or stopping\n".to_owned()),
+            },
             Page::Remove(member) => removed(store, member).await,
             Page::TransferLeader => members::transfer(store).await,
             Page::FeatureLevel => upgrade::page(store).await,
@@ -162,6 +173,7 @@ enum Page {
     Keys,
     Join,
     Members,
+    Status,
     Remove(MemberId),
     TransferLeader,
     FeatureLevel,
@@ -177,6 +189,7 @@ impl Page {
             (&Method::POST, requests::KEYS, _) => Some(Self::Keys),
             (&Method::POST, join::PATH, _) => Some(Self::Join),
             (&Method::GET, members::PATH, _) => Some(Self::Members),
+            (&Method::GET, members::STATUS_PATH, _) => Some(Self::Status),
             (&Method::POST, members::TRANSFER_PATH, _) => Some(Self::TransferLeader),
             (&Method::POST, members::DRAFT_PATH, _) => Some(Self::TokenDraft),
             (&Method::GET, upgrade::PATH, _) => Some(Self::FeatureLevel),

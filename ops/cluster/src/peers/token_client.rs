@@ -124,6 +124,21 @@ impl TokenClient {
         }
     }
 
+    /// Requests a page that may take long, and does not repeat the request. `None` if the server refuses the token for it.
+    pub(super) async fn get_once(&self, path: &str, within: Duration) -> Result<Option<Bytes>, Failure> {
+        let silent = Failure::new(Code::Unavailable, format!("{} does not answer", self.server));
+        let fix = "see its log, or ask another server with --server";
+        match tokio::time::timeout(within, self.attempt(&Method::GET, path)).await {
+            Ok(Ok((StatusCode::OK, body))) => Ok(Some(body)),
+            Ok(Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _))) => Ok(None),
+            Ok(Ok((status, body))) => {
+                Err(silent.why(format!("{status}: {}", String::from_utf8_lossy(&body).trim())).fix(fix))
+            }
+            Ok(Err(error)) => Err(silent.why(error).fix("start the server, or name it with --server")),
+            Err(_) => Err(silent.why(format!("no answer in {within:?}")).fix(fix)),
+        }
+    }
+
     async fn attempt(&self, method: &Method, path: &str) -> Result<(StatusCode, Bytes), AttemptError> {
         let tcp = TcpStream::connect(&self.server).await?;
         let host = self.server.rsplit_once(':').map_or(&*self.server, |(host, _)| host);

@@ -1,170 +1,305 @@
-//! What the API server reports about the whole cluster: its status for the web page, and the metrics of servers, backups and
-//! certificates.
+//! Collects the facts about the cluster for the command line, the web page, the metrics and the notifications, and answers
+//! the other servers when they do the same. It evaluates nothing unless one of them asks.
 
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use futures::future::BoxFuture;
-use jiff::Timestamp;
+use futures::future::{BoxFuture, join_all};
+use futures::{FutureExt as _, StreamExt as _};
+use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use kontiki_backup::request::Report;
-use kontiki_backup::schedule::Backups;
-use values::metrics::{Text, label};
+use raft_store::{FEATURE_LEVEL_MAX, MemberId, Store};
+use runtime::panics::retrying;
+use tokio::sync::Notify;
+use tokio::time::{Instant, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
+use values::metrics::Text;
 
-use super::workers::failing_pods;
-use super::{Facts, UnhealthyObject};
-use crate::certificates;
-use crate::peers::Peers;
-use crate::peers::contacts::Contacts;
-use crate::peers::members::{Role, membership};
+use super::backups::LISTED_AGE_MAX;
+use super::cached::Cached;
+use super::facts::{Facts, Objects, Status};
+use super::finding::Finding;
+use super::own::{CONTACT_MAX, OwnChecks, OwnFacts, ServerParts};
+use super::served::{Circumstances, Inspector};
+use super::servers::{Servers, wrong_clocks};
+use super::summary::Summary;
+use super::{content, metrics};
+use crate::disk_space::SAMPLE_EVERY;
+use crate::manifests::manifest_states;
+use crate::peers::contacts::{Contacts, LastContact};
+use crate::peers::links::Unreported;
+use crate::peers::members::membership;
+use crate::peers::{Peers, StatusPage};
 
-/// Backups are listed again after this time. An object store charges for it.
-const LISTED_AGE_MAX: Duration = Duration::from_secs(60);
-/// How long a report waits for the list before it uses the previous one. An outage of the backups must not hide itself.
-const LISTING_MAX: Duration = Duration::from_secs(1);
+/// A server that joins gives up after this time.
+const LEARNING_MAX: Duration = Duration::from_secs(60);
+const MANIFESTS_WAIT_MAX: Duration = Duration::from_secs(8);
+/// Number of summaries that are prepared at the same time.
+const SUMMARIES_MAX: usize = 16;
+/// While the metrics are scraped, the findings are evaluated at this interval, or less often if that is expensive.
+const REFRESH_EVERY: Duration = Duration::from_secs(10);
+/// The evaluations end this long after the last scrape. Prometheus drops a series after the same time.
+const SCRAPE_AGE_MAX: Duration = Duration::from_secs(300);
+/// An older evaluation is not served as metrics.
+const SERVED_AGE_MAX: Duration = Duration::from_secs(120);
+/// How long a scrape waits for a list of the backups, once in [`LISTED_AGE_MAX`].
+const LISTING_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// The failing pods are looked for again after this many times as long as the search took. It reads every pod, so the
-/// viewers of the page can take only a small share of one thread, and the answer of a small cluster is always new.
-const SEARCH_PAUSE_FACTOR: u32 = 20;
-
-/// The failing pods of the last search, and until when they are reported.
-type FailingPodsCache = (Option<Vec<UnhealthyObject>>, Option<Instant>);
-
-/// Gives the API server the status and the metrics of the cluster.
+/// Evaluates the health of the cluster. Clones share their results.
 #[derive(Clone)]
-pub struct Reporter {
-    dir: PathBuf,
-    backups: Backups,
-    contacts: Arc<Contacts>,
-    /// The last list of backups, and when the last one was asked for.
-    listed: Arc<Mutex<(Report, Option<Instant>)>>,
-    searched: Arc<Mutex<FailingPodsCache>>,
+pub struct Reporter(Arc<Shared>);
+
+struct Shared {
+    own: OwnChecks,
+    /// `None` for a server that never has peers.
+    contacts: Option<Arc<Contacts>>,
+    inspector: Inspector,
+    status: Cached<Arc<Status>>,
+    /// The client of [`Reporter::run`]. It refers to the API server, which refers to this reporter.
+    client: Mutex<Option<kube::Client>>,
+    /// Since when each learner has been one.
+    learners: Mutex<BTreeMap<MemberId, Instant>>,
+    scraped: Mutex<Option<Instant>>,
+    scrape: Notify,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Reporter {
-    /// Reports as the server of `peers` sees the cluster.
-    pub fn new(peers: &Peers, backups: Backups) -> Self {
-        let (dir, contacts) = (peers.dir.clone(), peers.contacts.clone());
-        Self { dir, backups, contacts, listed: Arc::default(), searched: Arc::default() }
+    /// A reporter for a server. It has `peers` if other servers can join it.
+    pub fn new(parts: ServerParts, peers: Option<&Peers>) -> Self {
+        Self(Arc::new(Shared {
+            own: OwnChecks::new(parts, peers.map(|peers| peers.links.clone())),
+            contacts: peers.map(|peers| peers.contacts.clone()),
+            inspector: Inspector::default(),
+            status: Cached::default(),
+            client: Mutex::default(),
+            learners: Mutex::default(),
+            scraped: Mutex::default(),
+            scrape: Notify::new(),
+        }))
     }
 
-    async fn failing_pods(&self, client: &runtime::Client) -> Option<Vec<UnhealthyObject>> {
-        let began = Instant::now();
-        let (last, until) = self.searched.lock().expect("no holder panics").clone();
-        if until.is_some_and(|until| began < until) {
-            return last;
-        }
-        // The search ends and is recorded also if its request has given up.
-        let (client, searched) = (client.clone(), self.searched.clone());
-        let search = tokio::spawn(async move {
-            let found = failing_pods(&client).await.ok();
-            let until = Instant::now() + began.elapsed() * SEARCH_PAUSE_FACTOR;
-            *searched.lock().expect("no holder panics") = (found.clone(), found.as_ref().map(|_| until));
-            found
-        });
-        search.await.ok().flatten()
-    }
-
-    /// The facts from this host. It blocks.
-    fn own_facts(&self) -> Facts {
-        let listed = || self.listed.lock().expect("no holder panics");
-        let step = self.backups.last_step();
-        let is_due = {
-            let (report, asked) = &mut *listed();
-            let is_due = asked.is_none_or(|asked| asked.elapsed() > LISTED_AGE_MAX)
-                || report.archives_to != step.archives_to;
-            if is_due {
-                (*asked, report.archives_to) = (Some(Instant::now()), step.archives_to.clone());
-            }
-            is_due
-        };
-        if is_due {
-            let (reporter, (done, wait)) = (self.clone(), std::sync::mpsc::channel::<()>());
-            std::thread::spawn(move || {
-                let (report, _done) = (Report::of(&reporter.backups, &reporter.dir), done);
-                reporter.listed.lock().expect("no holder panics").0 = report;
+    /// Answers the other servers, takes the samples for trends, and keeps the metrics new while they are scraped. `client` has
+    /// all permissions. The server counts as crashed unless this ends through `stop`.
+    pub fn run(&self, client: kube::Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        let (reporter, requests) = (self.clone(), self.store().summaries().requests());
+        *lock(&self.0.client) = Some(client.clone());
+        Box::pin(async move {
+            let (own, client) = (&reporter.0.own, &client);
+            let requests = futures::stream::unfold(requests, async |mut requests| {
+                Some((requests.recv().await?, requests))
             });
-            let _ = wait.recv_timeout(LISTING_MAX);
-        }
-        let backups =
-            Report { archived_until: step.archived_until, failure: step.failure, ..listed().0.clone() };
-        let certificates =
-            certificates::list(self.dir.parent().unwrap_or(&self.dir), Timestamp::now()).unwrap_or_default();
-        Facts { backups, certificates, ..Facts::default() }
+            let answering = requests.for_each_concurrent(SUMMARIES_MAX, |answer| async move {
+                if let Some(facts) = runtime::panics::contained("status", "", own.check(client).boxed()).await
+                {
+                    // The other server may have given up.
+                    let _ = answer.send(serde_json::to_vec(&facts.summary).unwrap_or_default().into());
+                }
+            });
+            let sampling = retrying("status", || reporter.sample());
+            let refreshing = retrying("status", || reporter.refresh(client));
+            let all = async {
+                tokio::join!(own.note_start(), answering.boxed(), sampling.boxed(), refreshing.boxed())
+            };
+            stop.run_until_cancelled(all).await;
+            own.note_stop();
+            *lock(&reporter.0.client) = None;
+        })
     }
+
+    /// The findings of an evaluation that began at most `max_age` ago, the worst first. `client` has all permissions.
+    pub async fn findings(&self, client: kube::Client, max_age: Duration) -> Vec<Finding> {
+        self.evaluated(client, max_age).await.findings.clone()
+    }
+
+    /// The members that have answered the last regular question, including this one, in the order of their numbers.
+    pub fn reachable(&self) -> Vec<MemberId> {
+        let answered = self.last_contacts().into_iter().filter(|(answer, _)| answer.supported.is_ok());
+        let mut all: Vec<MemberId> = answered.map(|(answer, _)| answer.member.id).collect();
+        all.extend(self.store().own_member().map(|own| own.id));
+        all.sort();
+        all.dedup();
+        all
+    }
+
+    /// Sets or clears what is wrong with the notifications of this server, and the fix.
+    pub fn set_notification_failure(&self, failure: Option<(String, String)>) {
+        *lock(&self.0.own.notification_failure) = failure;
+    }
+
+    /// The status for clients with the join token.
+    pub fn page(&self) -> StatusPage {
+        let reporter = self.clone();
+        Arc::new(move || {
+            let (reporter, client) = (reporter.clone(), lock(&reporter.0.client).clone());
+            Box::pin(async move { Some(reporter.evaluated(client?, Duration::ZERO).await.json.clone()) })
+        })
+    }
+
+    fn store(&self) -> &Store {
+        self.0.own.store()
+    }
+
+    fn last_contacts(&self) -> Vec<LastContact> {
+        self.0.contacts.as_ref().map(|contacts| contacts.last()).unwrap_or_default()
+    }
+
+    async fn sample(&self) {
+        let mut ticks = tokio::time::interval(SAMPLE_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            self.late_learners();
+            self.0.own.sample().await;
+        }
+    }
+
+    async fn refresh(&self, client: &kube::Client) {
+        loop {
+            self.0.scrape.notified().await;
+            while self.is_scraped() {
+                self.evaluated(client.clone(), REFRESH_EVERY / 2).await;
+                tokio::time::sleep(self.0.status.pause().max(REFRESH_EVERY)).await;
+            }
+        }
+    }
+
+    fn is_scraped(&self) -> bool {
+        lock(&self.0.scraped).is_some_and(|scraped| scraped.elapsed() < SCRAPE_AGE_MAX)
+    }
+
+    fn evaluated(&self, client: kube::Client, max_age: Duration) -> BoxFuture<'_, Arc<Status>> {
+        Box::pin(async move {
+            let evaluate = move || {
+                let (reporter, client) = (self.clone(), client.clone());
+                async move { Arc::new(reporter.collect(&client).await.status(Timestamp::now())) }.boxed()
+            };
+            self.0.status.get(max_age, evaluate).await.unwrap_or_else(|| Arc::new(Status::interrupted()))
+        })
+    }
+
+    async fn collect(&self, client: &kube::Client) -> Facts {
+        let store = self.store();
+        let asking = async {
+            let Some(contacts) = &self.0.contacts else { return Vec::new() };
+            contacts.ask(store).await
+        };
+        let asking = asking.boxed().shared();
+        let without_quorum = async {
+            let asked = asking.clone().await;
+            if asked.is_empty() || membership(store, asked).may_fail().is_some() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let reading = async {
+            tokio::select! {
+                () = without_quorum => None,
+                objects = self.read_objects(client).boxed() => objects,
+            }
+        };
+        let (asked, own, mut summaries, objects) =
+            tokio::join!(asking.clone(), self.0.own.check(client).boxed(), self.summaries().boxed(), reading);
+        let OwnFacts { summary, certificates, store: report, unreadable } = own;
+        let own = store.own_member().map(|own| own.id.to_string()).unwrap_or_default();
+        summaries.insert(own.clone(), Ok(summary));
+        let is_upgraded = |(answer, _): &LastContact| {
+            answer.supported.as_ref().is_ok_and(|level| *level >= FEATURE_LEVEL_MAX)
+        };
+        let servers = Servers {
+            is_uncommitted: !asked.is_empty()
+                && store.feature_level() < FEATURE_LEVEL_MAX
+                && asked.iter().all(is_upgraded),
+            has_leader: objects.is_some() && store.in_contact(CONTACT_MAX),
+            late_learners: self.late_learners().iter().map(ToString::to_string).collect(),
+            membership: membership(store, asked),
+            summaries,
+            own,
+        };
+        Facts { servers, certificates, store: report, unreadable, objects, copy_of: copy_of(store) }
+    }
+
+    async fn summaries(&self) -> BTreeMap<String, Result<Summary, Unreported>> {
+        let Some(links) = &self.0.own.links else { return BTreeMap::new() };
+        let others = self.0.own.others();
+        let summaries = join_all(others.iter().map(|other| links.summary(other))).await;
+        others.iter().map(|other| other.id.to_string()).zip(summaries).collect()
+    }
+
+    /// `None` without contact with a leader.
+    async fn read_objects(&self, client: &kube::Client) -> Option<Objects> {
+        let store = self.store();
+        if !store.in_contact(CONTACT_MAX) {
+            return None;
+        }
+        let known = membership(store, self.last_contacts());
+        let wrong = wrong_clocks(&known, |member| member.skew_ms);
+        let own = store.own_member().map(|own| own.id.to_string());
+        let ahead_ms =
+            wrong.iter().find(|(member, _)| Some(&member.id) == own.as_ref()).map_or(0, |(_, ahead)| *ahead);
+        let now = Timestamp::now()
+            .checked_sub(SignedDuration::from_millis(ahead_ms))
+            .unwrap_or_else(|_| Timestamp::now());
+        let circumstances = Circumstances {
+            now,
+            clocks_agree: wrong.is_empty(),
+            has_schedule: self.0.own.schedule().is_some(),
+        };
+        let api = runtime::Client::new(client.clone());
+        let (inspection, manifests) = tokio::join!(
+            self.0.inspector.inspect(client.clone(), circumstances),
+            tokio::time::timeout(MANIFESTS_WAIT_MAX, manifest_states(&api))
+        );
+        let manifests = match manifests {
+            Ok(read) => read.map_err(|error| runtime::failure::message(&error)),
+            Err(_) => Err(format!("no answer within {MANIFESTS_WAIT_MAX:?}")),
+        };
+        Some(Objects { inspection, manifests, writers: content::of_writers(&store.frozen(), now) })
+    }
+
+    /// Must be called regularly.
+    fn late_learners(&self) -> Vec<MemberId> {
+        let (members, mut since) = (self.store().members(), lock(&self.0.learners));
+        let learners = members.iter().filter(|member| !member.is_voter);
+        *since = learners
+            .map(|learner| (learner.id, since.get(&learner.id).copied().unwrap_or_else(Instant::now)))
+            .collect();
+        since.iter().filter(|(_, since)| since.elapsed() > LEARNING_MAX).map(|(id, _)| *id).collect()
+    }
+}
+
+fn copy_of(store: &Store) -> Option<String> {
+    let view = store.view();
+    let entry = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME)?;
+    let settings: Value = serde_json::from_slice(&entry.object.bytes).ok()?;
+    let original = settings["data"][api_objects::rehearsal::SETTING].as_str()?.trim();
+    (!original.is_empty()).then(|| original.to_owned())
 }
 
 impl apiserver::Host for Reporter {
     fn status(&self, client: apiserver::Local) -> BoxFuture<'_, Value> {
-        Box::pin(async move {
-            let (reporter, store) = (self.clone(), &self.backups.store);
-            let mut facts =
-                tokio::task::spawn_blocking(move || reporter.own_facts()).await.unwrap_or_default();
-            facts.servers = membership(store, self.contacts.ask(store).await);
-            let client = runtime::Client::new(crate::client::unfenced(client));
-            facts.ask_api(&client, self.failing_pods(&client)).await;
-            facts.json(Timestamp::now())
-        })
+        Box::pin(
+            async move { self.evaluated(crate::client::unfenced(client), Duration::ZERO).await.json.clone() },
+        )
     }
 
+    /// Serves the last evaluation, and asks for further ones.
     fn metrics(&self, out: &mut Text) {
-        let Facts { backups, certificates, .. } = self.own_facts();
-        let servers = membership(&self.backups.store, self.contacts.last());
-        out.family("kontiki_build_info", "gauge", "Version of this server.");
-        out.sample("kontiki_build_info", &label("version", env!("CARGO_PKG_VERSION")), 1);
-        out.family("kontiki_members", "gauge", "Number of servers, as this one reaches them.");
-        let state = |member: &crate::peers::ListedMember| match member.role {
-            _ if member.reachable == Some(false) => "unreachable",
-            Role::Learner => "learner",
-            Role::Leader | Role::Voter => "voter",
-        };
-        for word in ["voter", "learner", "unreachable"] {
-            out.sample(
-                "kontiki_members",
-                &label("state", word),
-                servers.members.iter().filter(|one| state(one) == word).count(),
-            );
-        }
-        let tolerance = servers.may_fail().map_or("-1".to_owned(), |count| count.to_string());
-        out.gauge(
-            "kontiki_failure_tolerance",
-            "Number of servers that may fail; -1 without a quorum.",
-            tolerance,
-        );
-        out.family(
-            "kontiki_clock_skew_seconds",
-            "gauge",
-            "Time that the clock of each server is ahead of this one's.",
-        );
-        for (member, skew) in servers.members.iter().filter_map(|member| Some((member, member.skew_ms?))) {
-            out.sample("kontiki_clock_skew_seconds", &label("member", &member.id), skew as f64 / 1e3);
-        }
-        for (word, time, help) in [
-            ("last_success", backups.last.map(|last| last.time), "Time of the last backup; 0 without one."),
-            (
-                "last_verified",
-                backups.last_verified,
-                "Time of the last verification of a backup; 0 without one.",
-            ),
-            (
-                "archived_until",
-                backups.archived_until,
-                "Time up to which changes are archived; 0 without an archive.",
-            ),
-        ] {
-            out.gauge(
-                &format!("kontiki_backup_{word}_timestamp_seconds"),
-                help,
-                time.map_or(0, Timestamp::as_second),
-            );
-        }
-        let name = "kontiki_certificate_expiry_timestamp_seconds";
-        out.family(name, "gauge", "End of each certificate of this server.");
-        for one in certificates {
-            let file = one.file.file_name().unwrap_or_default().to_string_lossy();
-            let labels = [label("file", &file), label("identity", &one.identity), label("use", one.usage)];
-            out.sample(name, &labels.join(","), one.expires.as_second());
-        }
+        *lock(&self.0.scraped) = Some(Instant::now());
+        self.0.scrape.notify_one();
+        let last = self.0.status.last().filter(|last| last.began.elapsed() < SERVED_AGE_MAX);
+        metrics::write_findings(last.as_ref().map(|last| &last.value.findings[..]), out);
+        let Some(listing) = &self.0.own.listing else { return };
+        metrics::write_servers(&membership(self.store(), self.last_contacts()), out);
+        metrics::write_backups(listing.read(LISTED_AGE_MAX, LISTING_WAIT_MAX).report, out);
+        // Certificates that cannot be read are a finding.
+        metrics::write_certificates(&self.0.own.certificates()().unwrap_or_default(), out);
+    }
+
+    fn has_peers(&self) -> bool {
+        self.0.contacts.is_some()
     }
 }

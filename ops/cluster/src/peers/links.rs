@@ -1,0 +1,160 @@
+//! Measures the network to the other servers, and fetches what they report about themselves.
+//!
+//! The requests have their own connections, so that they neither wait for replication nor disturb it.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use raft_store::peers::grpc::Grpc;
+use raft_store::peers::message::{Envelope, SummaryReply, SummaryRequest};
+use raft_store::peers::{PeerReply, PeerRequest, Transport as _};
+use raft_store::{MemberId, MemberInfo};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::retransmits::Losses;
+
+/// How long all probes of a link may take.
+const PROBING_MAX: Duration = Duration::from_secs(3);
+/// The shortest of several round trips counts, because a busy host delays some of them.
+const PROBES_MIN: usize = 3;
+const PROBES_MAX: usize = 10;
+/// After a round trip this short, further probes would change no finding.
+const NEAR: Duration = Duration::from_millis(20);
+/// TCP sends a lost segment again after this time at the earliest.
+const RETRANSMISSION_MIN: Duration = Duration::from_millis(200);
+/// The other server probes its own links before it answers.
+const SUMMARY_WAIT_MAX: Duration = Duration::from_secs(6);
+
+/// The way from one server to another.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Link {
+    /// The number of the other server.
+    pub(crate) to: String,
+    pub(crate) round_trip_ms: Option<u64>,
+    pub(crate) loss_percent: Option<u64>,
+    /// How far the clock of the other server is ahead.
+    pub(crate) skew_ms: Option<i64>,
+    /// Why no probe was answered.
+    pub(crate) error: Option<String>,
+}
+
+/// The reason why a server has given no summary.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unreported {
+    #[error("it sends no report")]
+    Silent,
+    #[error("its version does not report them")]
+    EarlierVersion,
+    #[error("it is starting or stopping")]
+    NotRunning,
+    #[error("its report cannot be read: {0}")]
+    Unreadable(String),
+}
+
+/// The connections of this server for probes and summaries.
+pub(crate) struct Links {
+    transport: Grpc,
+    cluster: String,
+    member: MemberId,
+    losses: Mutex<BTreeMap<String, Losses>>,
+}
+
+impl Links {
+    pub(super) fn new(transport: Grpc, cluster: String, member: MemberId) -> Self {
+        Self { transport, cluster, member, losses: Mutex::default() }
+    }
+
+    /// Counts the lost packets to the other members. Must be called regularly, because only recent losses count.
+    pub(crate) fn sample(&self, others: &[MemberInfo]) {
+        self.losses().retain(|address, _| others.iter().any(|other| other.address == *address));
+        for other in others {
+            self.loss_percent(&other.address);
+        }
+    }
+
+    /// Measures the link to a member.
+    pub(crate) async fn probe(&self, member: &MemberInfo) -> Link {
+        let (deadline, mut link) = (Instant::now() + PROBING_MAX, Link::default());
+        let (mut times, is_counted) = (Vec::<Duration>::new(), self.loss_percent(&member.address).is_some());
+        while times.len() < PROBES_MAX {
+            let (sent, sent_ms) = (Instant::now(), Timestamp::now().as_millisecond());
+            let late = |_| Err(format!("no answer within {PROBING_MAX:?}"));
+            let reply = match timeout_at(deadline, self.call(member, true)).await.unwrap_or_else(late) {
+                Ok(reply) => reply,
+                Err(error) => {
+                    link.error = times.is_empty().then_some(error);
+                    break;
+                }
+            };
+            let took = sent.elapsed();
+            if times.iter().all(|other| took < *other) {
+                let milliseconds = u32::try_from(took.as_millis()).unwrap_or(u32::MAX);
+                let arrived = i64::try_from(reply.time_ms).ok().filter(|time| *time > 0);
+                link.skew_ms = arrived.map(|arrived| arrived - sent_ms - i64::from(milliseconds / 2));
+                link.round_trip_ms = Some(milliseconds.into());
+            }
+            times.push(took);
+            if is_counted && times.len() >= PROBES_MIN && times.iter().any(|took| *took < NEAR) {
+                break;
+            }
+        }
+        if link.error.is_some() {
+            // What was sent to a silent server says nothing about the link once it is back.
+            self.losses().remove(&member.address);
+        } else {
+            link.loss_percent = self.loss_percent(&member.address).or_else(|| delayed_percent(&times));
+        }
+        Link { to: member.id.to_string(), ..link }
+    }
+
+    /// Fetches the summary of a member.
+    pub(crate) async fn summary<T: DeserializeOwned>(&self, member: &MemberInfo) -> Result<T, Unreported> {
+        let asking = async {
+            timeout(PROBING_MAX, self.call(member, true)).await.ok()?.ok()?;
+            timeout(SUMMARY_WAIT_MAX, self.call(member, false)).await.ok()?.ok()
+        };
+        match asking.await {
+            None => Err(Unreported::Silent),
+            Some(reply) if reply.time_ms == 0 => Err(Unreported::EarlierVersion),
+            Some(reply) if reply.summary.is_empty() => Err(Unreported::NotRunning),
+            Some(reply) => serde_json::from_slice(&reply.summary)
+                .map_err(|error| Unreported::Unreadable(error.to_string())),
+        }
+    }
+
+    /// The first request after a restart of the member may fail on the old connection, so it is repeated once.
+    async fn call(&self, member: &MemberInfo, is_probe: bool) -> Result<SummaryReply, String> {
+        let envelope = Envelope { cluster: self.cluster.clone(), from: self.member.0, to: member.id.0 };
+        let request = PeerRequest::Summary(SummaryRequest { envelope: Some(envelope), is_probe });
+        let reply = match self.transport.call(member.id, &member.address, request.clone()).await {
+            Err(_) => self.transport.call(member.id, &member.address, request).await,
+            reply => reply,
+        };
+        match reply.map_err(|error| error.reason)? {
+            PeerReply::Summary(reply) => Ok(reply),
+            _ => Err("the reply is of another type than the request".to_owned()),
+        }
+    }
+
+    /// `None` if the kernel does not tell.
+    fn loss_percent(&self, address: &str) -> Option<u64> {
+        let to = address.parse().ok()?;
+        self.losses().entry(address.to_owned()).or_default().sample(to).ok()
+    }
+
+    fn losses(&self) -> MutexGuard<'_, BTreeMap<String, Losses>> {
+        self.losses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Estimates the loss from the probes that took as long as a retransmission. The first one may have opened the connection.
+fn delayed_percent(times: &[Duration]) -> Option<u64> {
+    let shortest = *times.iter().min()?;
+    let delayed = times.iter().skip(1).filter(|took| **took >= shortest + RETRANSMISSION_MIN).count();
+    Some(if delayed < PROBES_MIN { 0 } else { (delayed * 100 / times.len()) as u64 })
+}

@@ -1,0 +1,76 @@
+//! The parts of next steps that `kontiki status` replaces for a local cluster, and the names of servers in findings.
+
+use std::fmt;
+
+use super::catalog::Name;
+use super::finding::Finding;
+
+/// The advice for a server whose log has the cause.
+pub const LOG: &str = "journalctl -u kontiki";
+/// The advice without a quorum. Every other command that changes the servers needs one.
+pub const RECOVER: &str =
+    "start or connect the other servers; only if the majority has lost its data: kontiki recover";
+/// Restarts the server on a host.
+pub const RESTART: &str = "sudo systemctl restart kontiki";
+/// Renews the certificates on a host.
+pub const RENEW: &str = "sudo kontiki cert rotate";
+
+/// A server, by the word that selects it in a command. In a sentence it is `server WORD`.
+#[derive(Clone, Debug)]
+pub(super) struct Server(pub(super) String);
+
+impl Server {
+    pub(super) fn finding(&self, name: Name, what: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding::new(name, format!("server/{}", self.0), what, fix)
+    }
+
+    /// A check of this server that could not be made.
+    pub(super) fn unchecked(&self, check: &str, why: impl fmt::Display) -> Finding {
+        self.finding(
+            Name::ServerCheckIncomplete,
+            format!("cannot check {check} of {self}: {why}"),
+            self.log(),
+        )
+    }
+
+    /// The advice to run a command on the host of this server.
+    pub(super) fn run(&self, command: impl fmt::Display) -> String {
+        format!("on {}: {command}", self.0)
+    }
+
+    pub(super) fn log(&self) -> String {
+        format!("see the log {}", self.run(LOG))
+    }
+}
+
+impl fmt::Display for Server {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "server {}", self.0)
+    }
+}
+
+/// A word that a shell reads as this text.
+pub(super) fn quoted(text: impl fmt::Display) -> String {
+    let text = text.to_string();
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._/:=@+,".contains(&byte));
+    if is_plain && !text.is_empty() { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+/// The subject for an object.
+pub(super) fn subject(resource: &str, namespace: &str, name: &str) -> String {
+    if namespace.is_empty() { format!("{resource}/{name}") } else { format!("{resource}/{namespace}/{name}") }
+}
+
+/// The arguments of kubectl and `kontiki history` for an object.
+pub(super) fn arguments(resource: &str, namespace: &str, name: &str) -> String {
+    let object = quoted(format_args!("{resource}/{name}"));
+    if namespace.is_empty() { object } else { format!("{object} -n {}", quoted(namespace)) }
+}
+
+/// A duration in one unit.
+pub(super) fn span(seconds: u64) -> String {
+    let unit = [(86_400, "days"), (3600, "hours"), (60, "minutes")]
+        .into_iter()
+        .find(|(size, _)| seconds >= 2 * size);
+    unit.map_or(format!("{seconds} seconds"), |(size, unit)| format!("{} {unit}", seconds / size))
+}

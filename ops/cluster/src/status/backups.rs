@@ -1,0 +1,235 @@
+//! Checks the backups of the objects: those that this server writes, and whether the cluster has any.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use jiff::{SignedDuration, Timestamp};
+use kontiki_backup::files::is_url;
+use kontiki_backup::request::Report;
+use kontiki_backup::schedule::{Backups, Schedule};
+
+use super::advice::{RESTART, Server, quoted, span};
+use super::catalog::Name;
+use super::finding::Finding;
+
+/// An object store charges for a list, so it is not repeated earlier.
+pub(super) const LISTED_AGE_MAX: Duration = Duration::from_secs(60);
+/// How long the previous list stands in for one that does not end.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The archive follows the state within about a second.
+const ARCHIVE_DELAY_MAX: SignedDuration = SignedDuration::from_secs(40);
+/// How long a snapshot may take to be written, at least and at most. Between the two, it is the interval of the schedule.
+const BACKUP_DELAYS: (SignedDuration, SignedDuration) =
+    (SignedDuration::from_secs(40), SignedDuration::from_mins(15));
+/// Without a schedule, an older backup does not count.
+const BACKUP_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
+
+/// The backups of this server. Clones share the last list.
+#[derive(Clone)]
+pub(super) struct Listing {
+    backups: Backups,
+    data: PathBuf,
+    state: Arc<(Mutex<State>, Condvar)>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The last list, when it was begun, and the backup that was being continued then.
+    last: Option<(Report, Instant, Option<String>)>,
+    running: Option<Instant>,
+    /// The schedule, and since when this server could follow it.
+    followed: Option<(Schedule, Instant)>,
+}
+
+/// The backups of this server, and how certain that is.
+pub(super) struct Listed {
+    pub(super) report: Report,
+    /// Whether the destination has not answered.
+    is_late: bool,
+    /// When the backup was made whose archive is being written.
+    open: Option<Timestamp>,
+}
+
+impl Listing {
+    pub(super) fn new(backups: Backups, data: PathBuf) -> Self {
+        Self { backups, data, state: Arc::default() }
+    }
+
+    /// The present schedule and its progress, with a list that is at most `max_age` old if a new one takes at most
+    /// `wait_max`. It blocks for that time.
+    pub(super) fn read(&self, max_age: Duration, wait_max: Duration) -> Listed {
+        let (asked, step) = (Instant::now(), self.backups.last_step());
+        let (name, mut state) = (step.backup.as_ref().map(|backup| backup.name.clone()), self.lock());
+        let is_fresh = |state: &State| {
+            state.last.as_ref().is_some_and(|(report, began, continued)| {
+                let max_age =
+                    if report.directory.as_deref().is_some_and(is_url) { LISTED_AGE_MAX } else { max_age };
+                *began >= asked || (asked.duration_since(*began) <= max_age && *continued == name)
+            })
+        };
+        while !is_fresh(&state) {
+            let began = *state.running.get_or_insert_with(|| self.start(name.clone()));
+            // No later caller waits for a destination that hangs.
+            let Some(left) = wait_max.checked_sub(began.min(asked).elapsed()) else { break };
+            state = self.state.1.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+        }
+        let is_late = state.running.is_some_and(|began| state.last.is_none() || began.elapsed() > PATIENCE);
+        let mut report = state.last.as_ref().map(|last| last.0.clone()).unwrap_or_default();
+        drop(state);
+        // An invalid schedule is the failure of the step.
+        report.schedule = Schedule::of(&self.backups.store.view()).unwrap_or_default();
+        if let Some(Schedule { directory, .. }) = &report.schedule
+            && report.directory.as_ref() != Some(directory)
+        {
+            let (schedule, directory) = (report.schedule.clone(), Some(directory.clone()));
+            report = Report { schedule, directory, ..Report::default() };
+        }
+        let open = step.backup.filter(|_| step.archives_to == report.directory);
+        report.lost.take_if(|lost| open.as_ref().is_none_or(|open| open.name != *lost));
+        let (archives_to, archived_until, failure) = (step.archives_to, step.archived_until, step.failure);
+        let last = report.last.take().or(open.clone().filter(|_| report.lost.is_none()));
+        let report = Report { archives_to, archived_until, failure, last, ..report };
+        Listed { report, is_late, open: open.map(|open| open.time) }
+    }
+
+    /// How long this server has been able to follow the present schedule. Must be called regularly.
+    pub(super) fn followed_for(&self, schedule: Option<&Schedule>, has_quorum: bool) -> Duration {
+        let (schedule, mut state) = (schedule.filter(|_| has_quorum), self.lock());
+        if state.followed.as_ref().map(|(followed, _)| followed) != schedule {
+            state.followed = schedule.map(|schedule| (schedule.clone(), Instant::now()));
+        }
+        state.followed.as_ref().map_or(Duration::ZERO, |(_, since)| since.elapsed())
+    }
+
+    fn start(&self, continued: Option<String>) -> Instant {
+        let (listing, began) = (self.clone(), Instant::now());
+        std::thread::spawn(move || {
+            let report =
+                runtime::panics::contain("status", "", || Report::of(&listing.backups, &listing.data));
+            let mut state = listing.lock();
+            (state.last, state.running) = (Some((report.unwrap_or_default(), began, continued)), None);
+            listing.state.1.notify_all();
+        });
+        began
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Listed {
+    /// `followed` is the time for which the server has had this schedule and a quorum.
+    pub(super) fn findings(&self, server: &Server, followed: Duration, now: Timestamp) -> Vec<Finding> {
+        let Report { schedule, failure, unlisted, lost, .. } = &self.report;
+        if let Some(failure) = failure {
+            let what = format!("backups fail on {server}: {}", failure.summary());
+            let fix =
+                format!("correct that on {}, or choose another place: kontiki backup schedule DIR", server.0);
+            return vec![server.finding(Name::BackupFailing, what, fix)];
+        }
+        let Some(schedule) = schedule else { return Vec::new() };
+        let (place, mut found) = (schedule.directory.display(), Vec::new());
+        if let Some(failure) = unlisted {
+            found.push(server.unchecked("the backups", failure.summary()));
+        } else if self.is_late {
+            found.push(server.unchecked("the backups", format_args!("{place} was not listed in time")));
+        }
+        found.extend(lost.as_ref().map(|name| {
+            let what =
+                format!("the backup {name}, whose archive {server} continues, is no longer in {place}");
+            server.finding(
+                Name::BackupLost,
+                what,
+                format!("let the server write a new one; run {}", server.run(RESTART)),
+            )
+        }));
+        found.extend(self.delay(schedule, followed, now).map(|delay| {
+            let fix = format!("check that {place} responds and is fast enough, and {}", server.log());
+            server.finding(Name::BackupOverdue, format!("{server} {delay}"), fix)
+        }));
+        found
+    }
+
+    fn delay(&self, schedule: &Schedule, followed: Duration, now: Timestamp) -> Option<String> {
+        let followed = SignedDuration::try_from(followed).unwrap_or(SignedDuration::MAX);
+        let allowed = schedule.every.clamp(BACKUP_DELAYS.0, BACKUP_DELAYS.1);
+        let words = |time: SignedDuration| span(time.as_secs().unsigned_abs());
+        let Some(open) = self.open else {
+            return (followed > allowed).then(|| "has written no backup for its schedule".to_owned());
+        };
+        let silence = self.report.archived_until.map_or(followed, |until| now.duration_since(until));
+        let age = now.duration_since(open);
+        if silence.min(followed) > ARCHIVE_DELAY_MAX {
+            Some(format!("has not archived the changes of the last {}", words(silence)))
+        } else {
+            let is_overdue = age.saturating_sub(schedule.every).min(followed) > allowed;
+            is_overdue.then(|| format!("has written no backup for {}", words(age)))
+        }
+    }
+}
+
+/// The recommendation for a cluster whose servers have given these reports.
+pub(super) fn recommendation(reports: &[&Report], now: Timestamp) -> Option<Finding> {
+    let is_scheduled = reports.iter().any(|report| report.schedule.is_some());
+    let mut recent: Vec<(&Path, bool)> = Vec::new();
+    for Report { last, directory, .. } in reports {
+        let last =
+            last.as_ref().filter(|last| is_scheduled || now.duration_since(last.time) < BACKUP_AGE_MAX);
+        recent.extend(last.zip(directory.as_deref()).map(|(last, dir)| (dir, last.verified.is_some())));
+    }
+    match recent.first() {
+        // The servers name the cause.
+        None if reports.iter().any(|report| report.failure.is_some() || report.lost.is_some()) => None,
+        None if is_scheduled => Some(Finding::new(
+            Name::NoRecentBackup,
+            "",
+            "the first backup is not complete yet",
+            "wait for it",
+        )),
+        None => Some(Finding::new(
+            Name::NoRecentBackup,
+            "",
+            "there is no recent backup",
+            "kontiki backup schedule DIR",
+        )),
+        Some(_) if recent.iter().any(|(_, is_verified)| *is_verified) => None,
+        Some((dir, _)) => {
+            let fix = format!("kontiki backup verify --boot {}", quoted(dir.display()));
+            Some(Finding::new(Name::BackupNotVerified, "", "the last backup is not verified", fix))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_schedule_that_makes_no_progress_is_overdue() {
+        let now = Timestamp::UNIX_EPOCH;
+        let ago = |seconds: Option<i64>| seconds.map(|seconds| now - SignedDuration::from_secs(seconds));
+        let every = SignedDuration::from_hours(1);
+        let schedule = Some(Schedule { directory: "/b".into(), every, keep: every });
+        // The seconds for which the schedule was followed, and since the backup and the last frame.
+        for (followed, backup, frame, expected) in [
+            (800, None, None, None),
+            (1000, None, None, Some("has written no backup for its schedule")),
+            (9000, Some(4000), Some(1), None),
+            (9000, Some(4600), Some(1), Some("has written no backup for 76 minutes")),
+            (5, Some(90_000), Some(90_000), None),
+            (9000, Some(100), Some(50), Some("has not archived the changes of the last 50 seconds")),
+        ] {
+            let report =
+                Report { schedule: schedule.clone(), archived_until: ago(frame), ..Report::default() };
+            let listed = Listed { report, is_late: false, open: ago(backup) };
+            let found = listed.findings(&Server("a".into()), Duration::from_secs(followed), now);
+            assert_eq!(
+                found.first().and_then(|one| one.what.strip_prefix("server a ")),
+                expected,
+                "{backup:?}"
+            );
+        }
+    }
+}

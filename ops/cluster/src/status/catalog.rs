@@ -1,0 +1,281 @@
+//! The names of all findings, each with its severity. Alerts and scripts depend on them, so a name never changes.
+//! docs/reference/findings.md explains each name, and a test compares it with this catalog.
+
+use serde::{Deserialize, Serialize};
+
+/// The state of a cluster, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Health {
+    /// Nothing needs attention.
+    Healthy,
+    /// Nothing is known to be wrong, but a check could not be made.
+    Unknown,
+    /// The cluster works, but something needs attention.
+    Degraded,
+    /// The cluster has no quorum, or its API does not respond.
+    Unavailable,
+}
+
+/// How urgent a finding is, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// A recommendation, or a problem of an application. The cluster stays healthy.
+    Info,
+    /// An operator has to act before the cluster or an application fails.
+    Warning,
+    /// Requests fail, or data is at risk.
+    Critical,
+}
+
+/// Defines [`Name`] from three groups of rows.
+macro_rules! catalog {
+    (
+        members { $($member:ident: $member_severity:ident,)* }
+        servers { $($server:ident: $server_severity:ident,)* }
+        objects { $($object:ident: $object_severity:ident,)* }
+    ) => {
+        /// The name of a finding.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[allow(missing_docs, reason = "docs/reference/findings.md explains each name")]
+        pub enum Name {
+            $($member,)*
+            $($server,)*
+            $($object,)*
+        }
+
+        impl Name {
+            /// Every name.
+            pub const ALL: &[Self] = &[$(Self::$member,)* $(Self::$server,)* $(Self::$object,)*];
+
+            /// The name as users see it.
+            pub fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$member => stringify!($member),)*
+                    $(Self::$server => stringify!($server),)*
+                    $(Self::$object => stringify!($object),)*
+                }
+            }
+
+            /// The severity of every finding with this name.
+            pub fn severity(self) -> Severity {
+                match self {
+                    $(Self::$member => Severity::$member_severity,)*
+                    $(Self::$server => Severity::$server_severity,)*
+                    $(Self::$object => Severity::$object_severity,)*
+                }
+            }
+
+            /// Whether the finding needs the report of a server.
+            pub(super) fn is_reported_by_servers(self) -> bool {
+                matches!(self, $(Self::$server)|*)
+            }
+
+            /// Whether the finding needs the API, and so a quorum.
+            pub(super) fn is_read_from_objects(self) -> bool {
+                matches!(self, $(Self::$object)|*)
+            }
+        }
+    };
+}
+
+catalog! {
+    members {
+        NoQuorum: Critical,
+        NoLeader: Critical,
+        ApiUnavailable: Critical,
+        ServerUnreachable: Warning,
+        ServerNotChecked: Warning,
+        ServerLagging: Warning,
+        ServerStaysLearner: Warning,
+        TwoVoters: Info,
+        VersionsDiffer: Info,
+        UpgradeUncommitted: Info,
+        ClusterIsCopy: Info,
+    }
+    servers {
+        ServerCheckIncomplete: Warning,
+        ServerNotReady: Warning,
+        ServerRestarting: Warning,
+        VirtualAddressNotHeld: Warning,
+        ServerDiverged: Critical,
+        ServerLinkDown: Warning,
+        ServerLinkSlow: Warning,
+        ServerLinkLossy: Warning,
+        ClockSkew: Warning,
+        WritesRefused: Critical,
+        DiskFull: Critical,
+        DiskFailing: Critical,
+        DiskSlow: Warning,
+        DiskSpaceLow: Warning,
+        DiskFillingUp: Warning,
+        DataFileDamaged: Critical,
+        HistoryNotWritten: Warning,
+        DiskTooSmallForHistory: Info,
+        MemoryLimitNear: Warning,
+        HostMemoryShort: Warning,
+        ObjectUnreadable: Warning,
+        BackupFailing: Warning,
+        BackupOverdue: Warning,
+        BackupLost: Warning,
+        BackupDiskSpaceLow: Warning,
+        BackupDiskFillingUp: Warning,
+        NoRecentBackup: Info,
+        BackupNotVerified: Info,
+        CertificateExpired: Critical,
+        CertificateExpiring: Warning,
+        AuthorityExpiring: Info,
+        RotationUnfinished: Info,
+        KmsFailing: Warning,
+        EncryptionKeyMissing: Critical,
+        ControllersPaused: Warning,
+        ControllersPausedIfLeader: Info,
+        ComponentPanicking: Warning,
+        ObjectSetAside: Warning,
+        ObjectNotDecoded: Warning,
+        NotificationsFailing: Warning,
+        ClientPolling: Info,
+        RequestsThrottled: Info,
+        WebhookSlow: Info,
+        WebhookFailing: Info,
+    }
+    objects {
+        CheckIncomplete: Warning,
+        WritersFighting: Info,
+        ManifestNotApplied: Info,
+        NodeNotReady: Warning,
+        NodeSilent: Warning,
+        NodeRuntimeDown: Warning,
+        NodePressure: Warning,
+        NodeUnreachable: Warning,
+        NodeClockSkew: Warning,
+        NodeDiskFull: Warning,
+        NodeDiskFillingUp: Warning,
+        NodeCertificateExpiring: Warning,
+        NodeCertificateExpired: Warning,
+        NodeRulesRefused: Warning,
+        NodeNameserversLost: Warning,
+        NodeNameserversSilent: Info,
+        NodeIngressPortTaken: Warning,
+        NodeAddressNotAnnounced: Warning,
+        NodePanicked: Warning,
+        NodeNotReporting: Info,
+        NodesNotProbed: Info,
+        VolumeLost: Warning,
+        LocalVolumeStranded: Info,
+        VolumeBackupFailing: Warning,
+        VolumeBackupOverdue: Warning,
+        VolumeBackupMissing: Info,
+        VolumeBackupOnSameHost: Info,
+        VolumeBackupOff: Info,
+        VolumeOversized: Info,
+        VolumeNearlyFull: Info,
+        VolumeStrayCopy: Info,
+        VolumeOperationStuck: Info,
+        ClaimPending: Info,
+        ClaimLost: Warning,
+        PodUnschedulable: Info,
+        PodGated: Info,
+        PodWithoutScheduler: Info,
+        PodImagePullFailing: Info,
+        PodCrashLooping: Info,
+        PodVolumeNotMounted: Info,
+        PodVolumeNotAttached: Info,
+        PodNotStarting: Info,
+        PodCreationRefused: Info,
+        ServiceWithoutEndpoints: Info,
+        LoadBalancerPending: Info,
+        LoadBalancerAddressLost: Warning,
+        LoadBalancerPoolInvalid: Warning,
+        IngressProxyWithoutAddress: Warning,
+        IngressNoLongerServed: Warning,
+        IngressNotServed: Info,
+        IngressBackendMissing: Info,
+        IngressUnprotected: Info,
+        IngressClosed: Info,
+        GatewayNoLongerServed: Warning,
+        GatewayNotServed: Info,
+        RouteNotServed: Info,
+        ServedCertificateExpired: Warning,
+        ServedCertificateExpiring: Warning,
+        ServedCertificateUnusable: Warning,
+        AcmeFailing: Warning,
+        ApiServiceUnavailable: Warning,
+        WebhookWithoutBackend: Warning,
+        WebhookSkipped: Info,
+        DefinitionNotEstablished: Warning,
+        DefinitionNotListable: Warning,
+        NamespaceStuck: Info,
+        DnsSettingsIgnored: Info,
+    }
+}
+
+impl Name {
+    /// The name with this text, if this version knows it.
+    pub fn of(text: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|name| name.as_str() == text)
+    }
+
+    /// The state of a cluster that has this finding.
+    pub fn health(self) -> Health {
+        match (self, self.severity()) {
+            (Self::NoQuorum | Self::NoLeader | Self::ApiUnavailable, _) => Health::Unavailable,
+            (Self::ServerNotChecked | Self::ServerCheckIncomplete | Self::CheckIncomplete, _) => {
+                Health::Unknown
+            }
+            (_, Severity::Info) => Health::Healthy,
+            (_, Severity::Warning | Severity::Critical) => Health::Degraded,
+        }
+    }
+}
+
+impl Health {
+    /// Every state.
+    pub const ALL: [Self; 4] = [Self::Healthy, Self::Unknown, Self::Degraded, Self::Unavailable];
+
+    /// The word in JSON and in metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Unknown => "unknown",
+            Self::Degraded => "degraded",
+            Self::Unavailable => "unavailable",
+        }
+    }
+}
+
+impl Severity {
+    /// The word in JSON and in metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Info => "info",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_each_name_with_its_severity() {
+        let page = include_str!("../../../../docs/reference/findings.md");
+        let mut listed = Vec::new();
+        for line in
+            page.lines().filter(|line| line.starts_with("| `") && line[3..].starts_with(char::is_uppercase))
+        {
+            let cells: Vec<&str> = line.trim_matches('|').split(" | ").map(str::trim).collect();
+            let [name, severity, _subject, meaning, next] = cells[..] else { panic!("five cells: {line}") };
+            assert!(!meaning.is_empty() && !next.is_empty(), "{line}");
+            listed.push(format!("{} {severity}", name.trim_matches('`')));
+        }
+        let row = |name: &Name| format!("{} {}", name.as_str(), name.severity().as_str());
+        let mut known: Vec<String> = Name::ALL.iter().map(row).collect();
+        listed.sort();
+        known.sort();
+        assert_eq!(listed, known);
+    }
+}

@@ -1,0 +1,170 @@
+//! A finding: something that needs attention, with a stable name, a severity and a next step.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use serde::{Deserialize, Serialize};
+
+use super::catalog::{Health, Name, Severity};
+
+/// Length of the text of a finding. Texts contain what users and other programs have written.
+const TEXT_BYTES_MAX: usize = 2000;
+/// Number of texts in a finding that was found several times, such as for several certificates of one server.
+const TEXTS_MAX: usize = 4;
+
+/// Something that needs attention. `name` and `subject` identify it over time and at every server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// A [`Name`]. It is text, because a server of a later version may report names that this one does not know.
+    pub name: String,
+    /// How urgent it is.
+    pub severity: Severity,
+    /// What it is about, such as `server/s2` or `ingress/shop/web`; empty for the cluster.
+    pub subject: String,
+    /// The state of the cluster because of this finding.
+    pub health: Health,
+    /// What is wrong.
+    pub what: String,
+    /// What the user can do.
+    pub fix: String,
+    /// The name of the server that is unreachable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server: Option<String>,
+}
+
+impl Finding {
+    /// A finding with the severity and the health that the catalog has for its name.
+    pub fn new(
+        name: Name,
+        subject: impl Into<String>,
+        what: impl Into<String>,
+        fix: impl Into<String>,
+    ) -> Self {
+        Self {
+            name: name.as_str().to_owned(),
+            severity: name.severity(),
+            subject: subject.into(),
+            health: name.health(),
+            what: shortened(what.into()),
+            fix: fix.into(),
+            server: None,
+        }
+    }
+
+    /// A check of the cluster that could not be made. `check` is a plural such as `pods`.
+    pub fn unchecked(check: &str, why: impl Display, fix: impl Into<String>) -> Self {
+        Self::new(
+            Name::CheckIncomplete,
+            format!("check/{check}"),
+            format!("cannot check the {check}: {why}"),
+            fix,
+        )
+    }
+
+    /// Whether the finding has this name.
+    pub fn is(&self, name: Name) -> bool {
+        self.name == name.as_str()
+    }
+
+    /// Whether this finding means that the check behind another one may not have been made. The absence of the other one then
+    /// does not mean that it is resolved.
+    pub fn hides(&self, name: &str, subject: &str) -> bool {
+        let Some(own) = Name::of(&self.name) else { return self.health == Health::Unknown };
+        let other = Name::of(name);
+        let is_of_servers = other.is_none_or(Name::is_reported_by_servers);
+        let is_of_objects = other.is_none_or(Name::is_read_from_objects);
+        match own {
+            Name::NoQuorum | Name::NoLeader | Name::ApiUnavailable => is_of_objects,
+            // A server also reports about the cluster and about its clients, under other subjects than its own.
+            Name::ServerNotChecked => {
+                is_of_servers && (subject == self.subject || !subject.starts_with("server/"))
+            }
+            Name::ServerCheckIncomplete => is_of_servers && subject == self.subject,
+            Name::CheckIncomplete => is_of_objects && other != Some(Name::CheckIncomplete),
+            Name::NodeNotReady | Name::NodeSilent | Name::NodeUnreachable => {
+                let is_about_contact =
+                    matches!(other, Some(Name::NodeNotReady | Name::NodeSilent | Name::NodeUnreachable));
+                subject == self.subject && !is_about_contact
+            }
+            _ => false,
+        }
+    }
+}
+
+impl Health {
+    /// The health that findings amount to.
+    pub fn of(findings: &[Finding]) -> Self {
+        findings.iter().map(|finding| finding.health).max().unwrap_or(Self::Healthy)
+    }
+}
+
+/// Leaves one finding for each name and subject, and puts the worst first. Others keep their order.
+pub(super) fn merged(findings: Vec<Finding>) -> Vec<Finding> {
+    let mut places = BTreeMap::new();
+    let mut unique: Vec<(Finding, Vec<String>)> = Vec::new();
+    for finding in findings {
+        let place = *places.entry((finding.name.clone(), finding.subject.clone())).or_insert(unique.len());
+        match unique.get_mut(place) {
+            Some((first, others)) if first.what == finding.what || others.contains(&finding.what) => {}
+            Some((_, others)) => others.push(finding.what),
+            None => unique.push((finding, Vec::new())),
+        }
+    }
+    let joined = |(mut first, others): (Finding, Vec<String>)| {
+        for other in others.iter().take(TEXTS_MAX - 1) {
+            first.what = format!("{}; {other}", first.what);
+        }
+        if others.len() >= TEXTS_MAX {
+            first.what = format!("{}; and {} more", first.what, others.len() + 1 - TEXTS_MAX);
+        }
+        first
+    };
+    let mut all: Vec<Finding> = unique.into_iter().map(joined).collect();
+    all.sort_by_key(|finding| std::cmp::Reverse((finding.health, finding.severity)));
+    all
+}
+
+fn shortened(mut text: String) -> String {
+    if text.len() > TEXT_BYTES_MAX {
+        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+        text.push('…');
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_and_a_subject_occur_once() {
+        let of = |subject: &str, what: &str| Finding::new(Name::CertificateExpiring, subject, what, "");
+        let mut all = Vec::from(["a", "a", "b", "c", "d", "e", "f"].map(|what| of("server/1", what)));
+        all.extend([of("server/2", "g"), Finding::new(Name::NoQuorum, "", "h", "")]);
+        let texts: Vec<String> = merged(all).into_iter().map(|finding| finding.what).collect();
+        assert_eq!(texts, ["h", "a; b; c; d; and 2 more", "g"]);
+        assert_eq!(of("", &"ä".repeat(TEXT_BYTES_MAX)).what.len(), TEXT_BYTES_MAX + '…'.len_utf8());
+    }
+
+    #[test]
+    fn a_check_that_was_not_made_hides_its_findings() {
+        for (present, subject, absent, about, hides) in [
+            (Name::ServerNotChecked, "server/a", "BackupFailing", "server/a", true),
+            (Name::ServerNotChecked, "server/a", "BackupFailing", "server/b", false),
+            (Name::ServerNotChecked, "server/a", "ServerUnreachable", "server/a", false),
+            (Name::ServerNotChecked, "server/a", "NodeNotReady", "node/a", false),
+            (Name::CheckIncomplete, "check/ingresses", "IngressNoLongerServed", "ingress/a/b", true),
+            (Name::CheckIncomplete, "check/ingresses", "BackupFailing", "server/a", false),
+            (Name::NoLeader, "", "NodeNotReady", "node/a", true),
+            (Name::NodeNotReady, "node/a", "NodeDiskFull", "node/a", true),
+            (Name::NodeNotReady, "node/a", "NodeSilent", "node/a", false),
+            (Name::DiskFull, "server/a", "DiskSpaceLow", "server/a", false),
+        ] {
+            assert_eq!(
+                Finding::new(present, subject, "", "").hides(absent, about),
+                hides,
+                "{present:?} {absent}"
+            );
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Writes the metrics of the findings, the servers, the backups and the certificates.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use kontiki_backup::request::Report;
+use values::metrics::{Text, label};
+
+use super::catalog::{Health, Severity};
+use super::finding::Finding;
+use crate::certificates::CertificateInfo;
+use crate::peers::{ListedMember, Membership, Role};
+
+/// Number of subjects of one name that get a series. Users choose the names of objects.
+const SUBJECTS_MAX: usize = 20;
+
+/// `findings` is `None` if there is no recent evaluation.
+pub(super) fn write_findings(findings: Option<&[Finding]>, out: &mut Text) {
+    let health = findings.map_or(Health::Unknown, Health::of);
+    out.family("kontiki_health", "gauge", "1 for the health of the cluster, and 0 for the other values.");
+    for one in Health::ALL {
+        out.sample("kontiki_health", &label("health", one.as_str()), u8::from(one == health));
+    }
+    let findings = findings.unwrap_or_default();
+    out.family("kontiki_findings", "gauge", "Number of findings of kontiki status.");
+    for severity in [Severity::Critical, Severity::Warning, Severity::Info] {
+        let count = findings.iter().filter(|finding| finding.severity == severity).count();
+        out.sample("kontiki_findings", &label("severity", severity.as_str()), count);
+    }
+    out.family("kontiki_finding", "gauge", "1 for each finding of kontiki status, up to 20 of one name.");
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for Finding { name, severity, subject, .. } in findings {
+        let count = counts.entry(name).or_default();
+        *count += 1;
+        if *count <= SUBJECTS_MAX {
+            let labels =
+                [label("name", name), label("severity", severity.as_str()), label("subject", subject)];
+            out.sample("kontiki_finding", &labels.join(","), 1);
+        }
+    }
+}
+
+pub(super) fn write_servers(servers: &Membership, out: &mut Text) {
+    out.family("kontiki_build_info", "gauge", "Version of this server.");
+    out.sample("kontiki_build_info", &label("version", env!("CARGO_PKG_VERSION")), 1);
+    out.family("kontiki_members", "gauge", "Number of servers, as this one reaches them.");
+    let state = |member: &ListedMember| match member.role {
+        _ if member.reachable == Some(false) => "unreachable",
+        Role::Learner => "learner",
+        Role::Leader | Role::Voter => "voter",
+    };
+    for word in ["voter", "learner", "unreachable"] {
+        let count = servers.members.iter().filter(|one| state(one) == word).count();
+        out.sample("kontiki_members", &label("state", word), count);
+    }
+    let tolerance = servers.may_fail().map_or("-1".to_owned(), |count| count.to_string());
+    out.gauge(
+        "kontiki_failure_tolerance",
+        "Number of servers that may fail; -1 without a quorum.",
+        tolerance,
+    );
+    let name = "kontiki_clock_skew_seconds";
+    out.family(name, "gauge", "Time that the clock of each server is ahead of this one's.");
+    for (member, skew) in servers.members.iter().filter_map(|member| Some((member, member.skew_ms?))) {
+        out.sample(name, &label("member", &member.id), skew as f64 / 1e3);
+    }
+}
+
+pub(super) fn write_backups(backups: Report, out: &mut Text) {
+    for (word, time, help) in [
+        ("last_success", backups.last.map(|last| last.time), "Time of the last backup; 0 without one."),
+        ("last_verified", backups.last_verified, "Time of the last verification of a backup; 0 without one."),
+        (
+            "archived_until",
+            backups.archived_until,
+            "Time up to which changes are archived; 0 without an archive.",
+        ),
+    ] {
+        out.gauge(
+            &format!("kontiki_backup_{word}_timestamp_seconds"),
+            help,
+            time.map_or(0, Timestamp::as_second),
+        );
+    }
+}
+
+pub(super) fn write_certificates(certificates: &[CertificateInfo], out: &mut Text) {
+    let name = "kontiki_certificate_expiry_timestamp_seconds";
+    out.family(name, "gauge", "End of each certificate of this server.");
+    for one in certificates {
+        let file = one.file.file_name().unwrap_or_default().to_string_lossy();
+        let labels = [label("file", &file), label("identity", &one.identity), label("use", one.usage)];
+        out.sample(name, &labels.join(","), one.expires.as_second());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::catalog::Name;
+    use super::*;
+
+    #[test]
+    fn the_series_are_bounded_and_no_evaluation_is_not_healthy() {
+        let page = |findings: Option<&[Finding]>| {
+            let mut out = Text::default();
+            write_findings(findings, &mut out);
+            out.into_string()
+        };
+        assert!(page(None).contains("kontiki_health{health=\"unknown\"} 1\n"));
+        let many = Vec::from_iter(
+            (0..5000).map(|node| Finding::new(Name::NodeNotReady, format!("node/\"{node}"), "", "")),
+        );
+        let text = page(Some(&many));
+        assert_eq!(text.matches("\nkontiki_finding{").count(), SUBJECTS_MAX);
+        for line in [
+            r#"kontiki_health{health="degraded"} 1"#,
+            r#"kontiki_health{health="healthy"} 0"#,
+            r#"kontiki_findings{severity="warning"} 5000"#,
+            r#"kontiki_finding{name="NodeNotReady",severity="warning",subject="node/\"0"} 1"#,
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Checks the process of this server: its readiness, its crashes and panics, and the clients that strain it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use http_body_util::BodyExt as _;
+use jiff::{SignedDuration, Timestamp};
+use json_tree::Value;
+use netproxy::views::{items, text};
+use raft_store::View;
+use runtime::undecoded::Undecoded;
+
+use super::advice::{Server, arguments, quoted, subject};
+use super::catalog::Name;
+use super::finding::Finding;
+
+/// The file in the data directory with the times of the starts since the last orderly shutdown.
+const STARTS: &str = "starts";
+const CRASHES_MIN: usize = 3;
+const CRASH_AGE_MAX: SignedDuration = SignedDuration::from_mins(10);
+/// A server that has run this long no longer counts as restarting.
+pub(super) const STABLE: Duration = Duration::from_secs(45);
+/// A single panic is retried at once, and may not happen again.
+const PANICS_MIN: u64 = 2;
+/// Numbers of events in the last 30 to 40 seconds.
+const LISTS_MIN: u64 = 30;
+const REJECTIONS_MIN: u64 = 3;
+/// Number of objects that are named.
+const OBJECTS_MAX: usize = 20;
+
+/// Records a start, and returns the number of recent starts that followed a crash. It blocks.
+pub(super) fn note_start(dir: &Path, now: Timestamp) -> usize {
+    let before = std::fs::read_to_string(dir.join(STARTS)).unwrap_or_default();
+    let mut starts: Vec<Timestamp> =
+        before.lines().filter_map(|line| line.parse().ok()).chain([now]).collect();
+    starts.drain(..starts.len().saturating_sub(CRASHES_MIN + 1));
+    let text: String = starts.iter().map(|start| format!("{start:.0}\n")).collect();
+    // A full disk has a finding of its own.
+    if let Err(failure) = command::private_file::write_private(&dir.join(STARTS), &text) {
+        tracing::debug!(failure = failure.summary(), "cannot record the start of this server");
+    }
+    starts.iter().skip(1).filter(|start| now.duration_since(**start).abs() < CRASH_AGE_MAX).count()
+}
+
+/// Records an orderly shutdown.
+pub(super) fn note_stop(dir: &Path) {
+    // The file is missing if the disk was full.
+    let _ = std::fs::remove_file(dir.join(STARTS));
+}
+
+pub(super) fn of_crashes(server: &Server, crashes: usize) -> Option<Finding> {
+    let what = format!("{server} has crashed or was killed {CRASHES_MIN} times in 10 minutes");
+    (crashes >= CRASHES_MIN).then(|| server.finding(Name::ServerRestarting, what, server.log()))
+}
+
+/// The checks of `/readyz` that fail. A full disk has a finding of its own.
+pub(super) async fn readiness(server: &Server, client: &kube::Client) -> Option<Finding> {
+    let asking = async {
+        let response = client.send(http::Request::get("/readyz").body(kube::client::Body::empty())?).await?;
+        Ok::<_, tower::BoxError>((response.status(), response.into_body().collect().await?.to_bytes()))
+    };
+    let (status, body) = match asking.await {
+        Ok((status, _)) if status.is_success() => return None,
+        Ok(answer) => answer,
+        Err(error) => return Some(server.unchecked("the readiness", error)),
+    };
+    let body = String::from_utf8_lossy(&body);
+    let failed: Vec<&str> =
+        body.lines().filter_map(|line| line.strip_prefix("[-]")?.split(' ').next()).collect();
+    let what = match failed[..] {
+        ["disk-space"] => return None,
+        [] => return Some(server.unchecked("the readiness", format_args!("/readyz answers {status}"))),
+        _ => format!("{server} fails these checks of /readyz: {}", failed.join(", ")),
+    };
+    Some(server.finding(Name::ServerNotReady, what, server.log()))
+}
+
+/// The components that keep panicking, and the objects that components cannot work with.
+pub(super) fn of_components(server: &Server, view: &View) -> Vec<Finding> {
+    let report = format!("this is a bug, please report it; {}", server.log());
+    let panicking = runtime::panics::series().into_iter().filter(|(_, count)| *count >= PANICS_MIN);
+    let mut found = Vec::from_iter(panicking.map(|(component, count)| {
+        let what = format!("the component {component} of {server} has panicked {count} times in a row");
+        server.finding(Name::ComponentPanicking, what, &report)
+    }));
+    found.extend(super::served::of_virtual_address(server));
+    found.extend(set_aside(&runtime::panics::set_aside(), view));
+    found.extend(runtime::undecoded::all().iter().filter_map(|object| undecoded(object, view)));
+    found
+}
+
+/// Only the uids are known, so all objects are visited, but only after such a bug has occurred.
+fn set_aside(uids: &BTreeMap<String, String>, view: &View) -> Vec<Finding> {
+    if uids.is_empty() {
+        return Vec::new();
+    }
+    let present = view.entries().filter(|entry| uids.contains_key(&*entry.object.uid)).take(OBJECTS_MAX);
+    let finding = |raft_store::Key { resource, namespace, name }: &raft_store::Key| {
+        let object = subject(resource, namespace, name);
+        let what = format!("{object} has caused panics, and a component leaves it out");
+        let fix = format!(
+            "report this bug; create the object again after: kubectl delete {}",
+            arguments(resource, namespace, name)
+        );
+        Finding::new(Name::ObjectSetAside, object, what, fix)
+    };
+    present.map(|entry| finding(&entry.object.key)).collect()
+}
+
+fn undecoded(object: &Undecoded, view: &View) -> Option<Finding> {
+    let Undecoded { resource, namespace, name, resource_version, error } = object;
+    let resource = match &*resource.group {
+        "" => resource.plural.to_string(),
+        group => format!("{}.{group}", resource.plural),
+    };
+    view.find(&resource, namespace, name).filter(|entry| entry.revision.to_string() == *resource_version)?;
+    let object = subject(&resource, namespace, name);
+    let what = format!("a component cannot decode {object}, and uses its last readable version: {error}");
+    let fix = format!("correct that field: kubectl edit {}", arguments(&resource, namespace, name));
+    Some(Finding::new(Name::ObjectNotDecoded, object, what, fix))
+}
+
+/// The findings in the report of `/kontiki/v1/clients?recent=true`.
+pub(super) fn of_strain(server: &Server, recent: &Value) -> Vec<Finding> {
+    let counted = |field: &'static str, least: u64| {
+        let all = items(&recent[field]).iter().filter_map(|row| Some((&row["key"], row["count"].as_u64()?)));
+        all.filter(move |(_, count)| *count >= least)
+    };
+    let polling = counted("lists", LISTS_MIN).map(|(key, count)| {
+        let [user, program, resource] = [0, 1, 2].map(|index| text(&key[index]));
+        let what = format!(
+            "{program} of the user {user} has listed {resource} {count} times at {server} in half a minute"
+        );
+        Finding::new(
+            Name::ClientPolling,
+            format!("user/{user}"),
+            what,
+            "let it watch instead; see its cost: kontiki top clients",
+        )
+    });
+    let throttled = counted("throttled", REJECTIONS_MIN).map(|(key, count)| {
+        let level = text(&key[0]);
+        let what = format!("{server} has refused {count} requests with 429 in half a minute: the priority level {level} is full");
+        let fix = format!(
+            "slow its clients down, or raise its shares: kubectl edit prioritylevelconfiguration {}",
+            quoted(level)
+        );
+        Finding::new(Name::RequestsThrottled, format!("prioritylevelconfiguration/{level}"), what, fix)
+    });
+    let kinds = [
+        ("slowWebhooks", Name::WebhookSlow, "took a second or more"),
+        ("failedWebhooks", Name::WebhookFailing, "failed"),
+    ];
+    let webhooks = kinds.into_iter().flat_map(|(field, name, how)| {
+        counted(field, 1).map(move |(key, count)| {
+            let webhook = text(&key[0]);
+            let what = format!("{count} calls of the admission webhook {webhook} {how} at {server} in half a minute");
+            let fix = "repair its server, or narrow its rules: kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations";
+            Finding::new(name, format!("webhook/{webhook}"), what, fix)
+        })
+    });
+    polling.chain(throttled).chain(webhooks).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_recent_starts_after_a_crash_count() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let start =
+            |minute| note_start(dir.path(), Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minute));
+        assert_eq!([0, 60, 61, 62, 63, 80].map(start), [0, 1, 2, 3, 3, 1]);
+        note_stop(dir.path());
+        assert_eq!(start(81), 0);
+    }
+}

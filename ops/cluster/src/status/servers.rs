@@ -1,0 +1,352 @@
+//! Decides what is wrong with the servers as a group, from what each of them has reported. Every server that has the same
+//! reports comes to the same findings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::advice::{RESTART, Server, span};
+use super::catalog::Name;
+use super::finding::Finding;
+use super::summary::Summary;
+use crate::peers::links::{Link, Unreported};
+use crate::peers::{ListedMember, Membership, Role};
+
+/// A server that lacks more entries of the log is not keeping up.
+const BEHIND_MAX: u64 = 1000;
+/// Tokens and certificates tolerate more, but the times in the history and in logs become misleading.
+const SKEW_MS_MAX: u64 = 2000;
+/// Each write waits for a round trip, and none succeeds beyond 300 ms.
+const ROUND_TRIP_MS_MAX: u64 = 100;
+const LOSS_PERCENT_MAX: u64 = 3;
+
+/// The servers of a cluster as the asked one knows them.
+#[derive(Default)]
+pub(super) struct Servers {
+    pub(super) membership: Membership,
+    /// The number of the asked server.
+    pub(super) own: String,
+    /// By the numbers of the servers.
+    pub(super) summaries: BTreeMap<String, Result<Summary, Unreported>>,
+    /// The servers that have been learners for too long.
+    pub(super) late_learners: BTreeSet<String>,
+    /// Whether all servers support a higher feature level than the cluster uses.
+    pub(super) is_uncommitted: bool,
+    /// Whether the asked server has contact with a leader.
+    pub(super) has_leader: bool,
+}
+
+/// Two servers in the order of the membership, and the text about their link.
+type Pair<'a> = ([&'a ListedMember; 2], String);
+
+impl Servers {
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let members = &self.membership.members;
+        let down = self.pairs(|[one, other], link| {
+            let error = link.error.as_ref().filter(|_| !self.is_unreachable(other))?;
+            Some(format!("{} cannot reach {}: {error}", self.name(one), self.name(other)))
+        });
+        let mut found: Vec<Finding> =
+            members.iter().flat_map(|member| self.of_member(member, &down)).collect();
+        let slow = self.pairs(|[one, other], link| {
+            // A busy host delays the answers in one direction only.
+            let back = self.link(other, one).and_then(|back| back.round_trip_ms);
+            let time = link.round_trip_ms?.min(back.unwrap_or(u64::MAX));
+            (time >= ROUND_TRIP_MS_MAX).then(|| {
+                format!("a round trip between {} and {} takes {time} ms", self.name(one), self.name(other))
+            })
+        });
+        let lossy = self.pairs(|[one, other], link| {
+            let loss = link.loss_percent.filter(|loss| *loss >= LOSS_PERCENT_MAX)?;
+            Some(format!("{loss} % of the packets from {} to {} are lost", self.name(one), self.name(other)))
+        });
+        for (name, pairs, fix) in [
+            (
+                Name::ServerLinkDown,
+                down,
+                "allow connections to the peer port in both directions; check the firewalls and routes of",
+            ),
+            (
+                Name::ServerLinkSlow,
+                slow,
+                "no write succeeds beyond 300 ms; move the servers closer, or check the network of",
+            ),
+            (Name::ServerLinkLossy, lossy, "check the cables, switches and load of the network of"),
+        ] {
+            found.extend(pairs.iter().map(|(pair, what)| {
+                let count =
+                    |end: &&&ListedMember| pairs.iter().filter(|(pair, _)| pair.contains(end)).count();
+                let culprit = pair.iter().max_by_key(count).unwrap_or(&pair[1]);
+                self.name(culprit).finding(name, what, format!("{fix} {}", culprit.label()))
+            }));
+        }
+        found.extend(self.of_clocks());
+        found.extend(self.of_group());
+        found.extend(self.summaries.values().flatten().flat_map(|summary| summary.findings.iter().cloned()));
+        found
+    }
+
+    /// Whether the cluster can commit a write, as far as the asked server knows.
+    fn can_write(&self) -> bool {
+        self.membership.may_fail().is_some() && self.has_leader
+    }
+
+    fn name(&self, member: &ListedMember) -> Server {
+        Server(self.membership.handle(member).to_owned())
+    }
+
+    fn link(&self, from: &ListedMember, to: &ListedMember) -> Option<&Link> {
+        self.summaries.get(&from.id)?.as_ref().ok()?.links.iter().find(|link| link.to == to.id)
+    }
+
+    /// Whether no server that has reported reaches this one.
+    fn is_unreachable(&self, member: &ListedMember) -> bool {
+        let mut links = self.membership.members.iter().filter_map(|from| self.link(from, member)).peekable();
+        links.peek().is_some() && links.all(|link| link.error.is_some())
+    }
+
+    /// The pairs of servers for which `describe` has a text in either direction.
+    fn pairs(&self, describe: impl Fn([&ListedMember; 2], &Link) -> Option<String>) -> Vec<Pair<'_>> {
+        let (members, mut found) = (&self.membership.members, Vec::new());
+        for (index, one) in members.iter().enumerate() {
+            for other in &members[index + 1..] {
+                let from = |from, to| describe([from, to], self.link(from, to)?);
+                found.extend(from(one, other).or_else(|| from(other, one)).map(|what| ([one, other], what)));
+            }
+        }
+        found
+    }
+
+    fn of_member(&self, member: &ListedMember, down: &[Pair<'_>]) -> Vec<Finding> {
+        let (server, label, mut found) = (self.name(member), member.label(), Vec::new());
+        let summary = self.summaries.get(&member.id);
+        let has_fault = summary.is_some_and(|summary| {
+            summary
+                .as_ref()
+                .is_ok_and(|summary| summary.findings.iter().any(|finding| finding.is(Name::DiskFailing)))
+        });
+        if self.is_unreachable(member) {
+            let fix = match self.can_write() {
+                true => format!("start or connect it; if it is lost: kontiki member remove {}", server.0),
+                false => "start it, or repair the network to it".to_owned(),
+            };
+            let finding =
+                server.finding(Name::ServerUnreachable, format!("server {label} is unreachable"), fix);
+            found.push(Finding { server: member.name.clone(), ..finding });
+        } else if member.reachable == Some(false)
+            && !has_fault
+            && !down.iter().any(|(pair, _)| pair.contains(&member))
+        {
+            let what = format!("server {label} runs, but takes no part in replication");
+            found.push(server.finding(Name::ServerNotReady, what, server.log()));
+        }
+        if let Some(Err(why)) = summary {
+            let fix = match why {
+                Unreported::EarlierVersion => {
+                    format!("install this version, and run {}", server.run(RESTART))
+                }
+                Unreported::NotRunning => format!("wait; if it lasts, {}", server.log()),
+                Unreported::Silent | Unreported::Unreadable(_) => {
+                    "start it, or repair the network to it".to_owned()
+                }
+            };
+            let what = format!("the disks, backups and certificates of {server} are not checked: {why}");
+            found.push(server.finding(Name::ServerNotChecked, what, fix));
+        }
+        let test = format!("check its disk and network {}", server.run("sudo kontiki check"));
+        if let Some(behind) = member.behind.filter(|behind| *behind >= BEHIND_MAX) {
+            found.push(server.finding(
+                Name::ServerLagging,
+                format!("server {label} lacks {behind} entries of the log"),
+                test,
+            ));
+        }
+        if member.role == Role::Learner && self.late_learners.contains(&member.id) {
+            let fix =
+                format!("start it again with --join; or give it up: kontiki member remove {}", server.0);
+            found.push(server.finding(
+                Name::ServerStaysLearner,
+                format!("server {label} has joined, but does not become a voter"),
+                fix,
+            ));
+        }
+        found
+    }
+
+    fn of_clocks(&self) -> Vec<Finding> {
+        let own = self.membership.members.iter().find(|member| member.id == self.own);
+        let skew = |member: &ListedMember| match own.and_then(|own| self.link(own, member)) {
+            _ if member.id == self.own => Some(0),
+            link => link.and_then(|link| link.skew_ms).or(member.skew_ms),
+        };
+        let finding = |(member, ahead_ms): (&ListedMember, i64)| {
+            let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
+            let (server, amount) = (self.name(member), span((ahead_ms.unsigned_abs() + 500) / 1000));
+            let what = format!("the clock of {server} is {amount} {direction} that of the other servers");
+            server.finding(
+                Name::ClockSkew,
+                what,
+                format!("synchronize it {}", server.run("sudo timedatectl set-ntp true")),
+            )
+        };
+        wrong_clocks(&self.membership, skew).into_iter().map(finding).collect()
+    }
+
+    fn of_group(&self) -> Vec<Finding> {
+        let mut found = Vec::new();
+        if self.membership.voters() == 2 {
+            let what = "the cluster has two voting servers, and stops if either of them fails";
+            found.push(Finding::new(
+                Name::TwoVoters,
+                "",
+                what,
+                "add a third one; see docs/operate/servers.md",
+            ));
+        }
+        let versions: BTreeSet<&str> =
+            self.membership.members.iter().filter_map(|member| member.version.as_deref()).collect();
+        if versions.len() > 1 {
+            let what = format!("the servers run different versions: {}", Vec::from_iter(versions).join(", "));
+            found.push(Finding::new(
+                Name::VersionsDiffer,
+                "",
+                what,
+                "upgrade the others: kontiki upgrade plan",
+            ));
+        } else if self.is_uncommitted {
+            let what = "all servers are upgraded, but the cluster does not use their new features";
+            let fix = "once you will not go back to the earlier version: kontiki upgrade commit";
+            found.push(Finding::new(Name::UpgradeUncommitted, "", what, fix));
+        }
+        found
+    }
+}
+
+/// The servers whose clocks differ from that with which most agree, each with how far it is ahead. Between equally large
+/// groups, that of the leader is right. `skew` compares a clock with that of any one server.
+pub(super) fn wrong_clocks(
+    membership: &Membership,
+    skew: impl Fn(&ListedMember) -> Option<i64>,
+) -> Vec<(&ListedMember, i64)> {
+    let clocks: Vec<(&ListedMember, i64)> =
+        membership.members.iter().filter_map(|member| Some((member, skew(member)?))).collect();
+    let support = |(member, own): &&(&ListedMember, i64)| {
+        (
+            clocks.iter().filter(|(_, other)| own.abs_diff(*other) <= SKEW_MS_MAX).count(),
+            member.role == Role::Leader,
+        )
+    };
+    let Some((_, right)) = clocks.iter().rev().max_by_key(support) else { return Vec::new() };
+    let wrong = clocks.iter().filter(|(_, skew)| skew.abs_diff(*right) > SKEW_MS_MAX);
+    wrong.map(|(member, skew)| (*member, skew - right)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use json_tree::{Value, json};
+
+    use super::*;
+
+    /// The servers a, b and c as one of them knows them. `a` leads. A fault names the caller and the called server, and then
+    /// `x` if the call fails, `s` if it is slow or `l` if it loses packets. One letter and `+` is a clock that is ahead.
+    fn servers(asked: char, faults: &str) -> Servers {
+        let has = |fault: String| faults.split(' ').any(|one| one == fault);
+        let clock = |server: char| if has(format!("{server}+")) { 5000 } else { 0 };
+        let link = |from: char, to: char| match has(format!("{from}{to}x")) {
+            true => Link { to: to.into(), error: Some("refused".into()), ..Link::default() },
+            false => Link {
+                to: to.into(),
+                round_trip_ms: Some(if has(format!("{from}{to}s")) { 100 } else { 99 }),
+                loss_percent: Some(if has(format!("{from}{to}l")) { 3 } else { 2 }),
+                skew_ms: Some(clock(to) - clock(from)),
+                error: None,
+            },
+        };
+        let answers = |server: char| !has(format!("{asked}{server}x"));
+        let member = |id: char| {
+            let (name, role) = (id.to_string(), if id == 'a' { "leader" } else { "voter" });
+            json!({"id": name, "name": name, "address": format!("{id}:1"), "role": role, "reachable": answers(id)})
+        };
+        let summary = |from: char| {
+            let links = "abc".chars().filter(|to| *to != from).map(|to| link(from, to)).collect();
+            (
+                from.into(),
+                answers(from).then(|| Summary { links, ..Summary::default() }).ok_or(Unreported::Silent),
+            )
+        };
+        let members: Value = "abc".chars().map(member).collect();
+        Servers {
+            membership: Membership { members: json_tree::from_value(members).expect("valid") },
+            own: asked.into(),
+            summaries: "abc".chars().map(summary).collect(),
+            has_leader: true,
+            ..Servers::default()
+        }
+    }
+
+    #[test]
+    fn each_server_names_the_same_cause() {
+        for (faults, asked, expected) in [
+            ("", "abc", ""),
+            ("acx bcx cax cbx", "ab", "ServerUnreachable server/c"),
+            ("acx bcx cax cbx", "c", "ServerUnreachable server/a, ServerUnreachable server/b"),
+            ("abx cbx", "abc", "ServerUnreachable server/b"),
+            ("bax bcx", "ac", "ServerLinkDown server/b"),
+            ("abx bax", "abc", "ServerLinkDown server/b"),
+            ("cax", "abc", "ServerLinkDown server/c"),
+            ("abs bas acs cas", "abc", "ServerLinkSlow server/a"),
+            ("abs", "abc", ""),
+            ("bal cal", "abc", "ServerLinkLossy server/a"),
+            ("a+", "abc", "ClockSkew server/a"),
+            ("c+", "abc", "ClockSkew server/c"),
+            ("b+ acx bcx", "ab", "ServerUnreachable server/c, ClockSkew server/b"),
+        ] {
+            for asked in asked.chars() {
+                let found = crate::status::finding::merged(servers(asked, faults).findings());
+                let (silent, causes): (Vec<_>, Vec<_>) =
+                    found.iter().partition(|one| one.is(Name::ServerNotChecked));
+                let causes: Vec<String> =
+                    causes.iter().map(|one| format!("{} {}", one.name, one.subject)).collect();
+                assert_eq!(causes.join(", "), expected, "{faults} at {asked}");
+                let failed =
+                    faults.split(' ').filter(|fault| fault.starts_with(asked) && fault.ends_with('x'));
+                assert_eq!(silent.len(), failed.count(), "{faults} at {asked}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_removal_is_recommended_only_if_it_can_work() {
+        let advice = |servers: Servers| servers.findings().remove(0).fix;
+        assert_eq!(
+            advice(servers('a', "acx bcx")),
+            "start or connect it; if it is lost: kontiki member remove c"
+        );
+        for servers in [servers('a', "abx acx"), Servers { has_leader: false, ..servers('a', "acx bcx") }] {
+            assert_eq!(advice(servers), "start it, or repair the network to it");
+        }
+    }
+
+    #[test]
+    fn the_members_are_judged_by_role_progress_and_version() {
+        let names = |change: fn(&mut Servers)| {
+            let mut servers = servers('a', "");
+            change(&mut servers);
+            Vec::from_iter(servers.findings().into_iter().map(|finding| finding.name)).join(" ")
+        };
+        assert_eq!(names(|all| all.membership.members[1].behind = Some(BEHIND_MAX)), "ServerLagging");
+        assert_eq!(names(|all| all.membership.members[1].reachable = Some(false)), "ServerNotReady");
+        assert_eq!(names(|all| all.membership.members[2].role = Role::Learner), "TwoVoters");
+        let late = |all: &mut Servers| {
+            (all.membership.members[2].role, all.late_learners) = (Role::Learner, ["c".into()].into())
+        };
+        assert_eq!(names(late), "ServerStaysLearner TwoVoters");
+        assert_eq!(names(|all| all.is_uncommitted = true), "UpgradeUncommitted");
+        assert_eq!(
+            names(|all| drop(all.summaries.insert("b".into(), Err(Unreported::EarlierVersion)))),
+            "ServerNotChecked"
+        );
+        let versions = |all: &mut Servers| {
+            all.membership.members.iter_mut().for_each(|one| one.version = Some(one.id.clone()))
+        };
+        assert_eq!(names(versions), "VersionsDiffer");
+    }
+}

@@ -1,0 +1,25 @@
+//! What a server reports about itself to the server that is asked for the status.
+//!
+//! Servers of two versions exchange it as JSON, so each field has a default, and a field never changes its meaning.
+
+use jiff::Timestamp;
+use kontiki_backup::request::Report;
+use serde::{Deserialize, Serialize};
+
+use super::disks::Disk;
+use super::finding::Finding;
+use crate::peers::links::Link;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Summary {
+    /// The findings that the server can decide alone.
+    pub(super) findings: Vec<Finding>,
+    pub(super) disks: Vec<Disk>,
+    /// Its probes of the other servers.
+    pub(super) links: Vec<Link>,
+    /// `None` for a server that makes none.
+    pub(super) backups: Option<Report>,
+    /// The end of its next certificate.
+    pub(super) certificate_expires: Option<Timestamp>,
+}
