@@ -38,7 +38,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log. Only
 /// the binary depends on `ops/local` and `ops/migrate`, and no component depends on a crate in `ops/`.
-const EDGES: [(&str, &[&str]); 39] = [
+const EDGES: [(&str, &[&str]); 40] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
@@ -56,6 +56,7 @@ const EDGES: [(&str, &[&str]); 39] = [
     ("apiserver/schema", &["json-tree", "k8s", "values"]),
     ("apiserver/cel", &["json-tree", "values"]),
     ("apiserver/kinds", &["json-tree", "api-objects", "cel-k8s", "cron", "k8s", "schema", "values"]),
+    ("apiserver/restoration", &["json-tree", "api-objects", "cron", "kinds", "mvcc", "values"]),
     ("apiserver/access", &["json-tree", "cel-k8s", "k8s", "values"]),
     (
         "apiserver",
@@ -72,6 +73,7 @@ const EDGES: [(&str, &[&str]); 39] = [
             "panics",
             "process-metrics",
             "raft-store",
+            "restoration",
             "values",
         ],
     ),
@@ -95,7 +97,10 @@ const EDGES: [(&str, &[&str]); 39] = [
     ("netproxy", &["json-tree", "listener", "runtime", "values"]),
     ("netproxy/acme", &["json-tree", "ingress", "netproxy", "runtime"]),
     ("netproxy/ingress", &["json-tree", "listener", "netproxy", "process-metrics", "runtime", "values"]),
-    ("ops/backup", &["access", "api-objects", "apiserver", "command", "json-tree", "raft-store"]),
+    (
+        "ops/backup",
+        &["access", "api-objects", "apiserver", "command", "json-tree", "raft-store", "restoration"],
+    ),
     (
         "ops/volumes",
         &[
@@ -174,6 +179,7 @@ const EDGES: [(&str, &[&str]); 39] = [
             "kontiki-cluster",
             "netproxy",
             "raft-store",
+            "restoration",
             "values",
         ],
     ),
@@ -252,7 +258,7 @@ const EDGES: [(&str, &[&str]); 39] = [
 ];
 
 /// Files and folders with pure code, which has no effects, and words that pure code does not contain.
-const PURE: [&str; 25] = [
+const PURE: [&str; 26] = [
     "chaos/suite/src/check",
     "chaos/suite/src/report",
     "lib/api-objects/src",
@@ -263,6 +269,7 @@ const PURE: [&str; 25] = [
     "apiserver/cel/src",
     "apiserver/schema/src",
     "apiserver/kinds/src",
+    "apiserver/restoration/src",
     "controllers/src/scheduler/cycle.rs",
     "netproxy/src/model",
     "ops/volumes/src/operations/plan",

@@ -35,6 +35,11 @@ const FOLDERS: [(&str, &str); 5] = [
 /// Built-in resources that upstream stores like custom ones: as JSON, and with the group in the key.
 const EXTENSIONS: [&str; 2] = [DEFINITIONS, "apiservices.apiregistration.k8s.io"];
 
+/// The IPAddress that reserves an address for a Service, without uid and time of creation.
+pub fn reservation(service: &Tree, address: &str) -> Tree {
+    crate::handlers::admission::service_addresses::object(service, address)
+}
+
 /// Why an object cannot be converted.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {

@@ -54,9 +54,9 @@ impl fmt::Debug for TokenSigner {
 }
 
 impl Tokens for TokenSigner {
-    fn token(&self, namespace: &str, (name, uid): (&str, &str), secret: &str) -> Option<String> {
+    fn token(&self, namespace: &str, (name, uid): (&str, &str), secret: &str, id: &str) -> Option<String> {
         let account = Reference { name: name.to_owned(), uid: uid.to_owned() };
-        let claims = SecretClaims::new(namespace, &account, secret);
+        let claims = SecretClaims::new(namespace, &account, secret).with_id(id);
         self.0.key().map(|key| key.sign_legacy(&claims))
     }
 

@@ -14,7 +14,7 @@ use crate::{Certificates, Controller, Options, RequestFacts, Tokens};
 struct Signer;
 
 impl Tokens for Signer {
-    fn token(&self, _: &str, _: (&str, &str), _: &str) -> Option<String> {
+    fn token(&self, _: &str, _: (&str, &str), _: &str, _: &str) -> Option<String> {
         Some("token".to_owned())
     }
 }

@@ -21,7 +21,8 @@ use crate::{Starter, resources};
 /// Signs the tokens of service accounts.
 pub trait Tokens: fmt::Debug + Send + Sync {
     /// Returns the token for a Secret of an account, given by name and uid. `None` if there is no key yet.
-    fn token(&self, namespace: &str, account: (&str, &str), secret: &str) -> Option<String>;
+    /// The same arguments give the same token, so one that replaces a revoked token has an `id`.
+    fn token(&self, namespace: &str, account: (&str, &str), secret: &str, id: &str) -> Option<String>;
 
     /// Whether the key that signed a token was replaced and is not trusted any more.
     fn is_retired(&self, _token: &str) -> bool {
@@ -171,7 +172,7 @@ impl Controller {
         let Some(account) = account else { return Ok(Next::Change) };
         let metadata = secret.metadata();
         let named = (account.metadata().name.as_str(), account.metadata().uid.as_str());
-        let token = || self.signer.token(&metadata.namespace, named, &metadata.name);
+        let token = || self.signer.token(&metadata.namespace, named, &metadata.name, secret.token_id());
         // The servers refuse the token of a retired key, so no client loses anything with it.
         let emptied = self.is_retired(secret).then(|| plan::without_token(secret)).flatten();
         let Some(filled) = plan::filled(emptied.as_ref().unwrap_or(secret), account, &self.root_ca, token)

@@ -77,6 +77,11 @@ impl Secret {
         account.metadata.name == self.account() && (uid.is_empty() || uid == account.metadata.uid)
     }
 
+    /// The id of the token in a Secret that was undeleted or restored. It is empty for other Secrets.
+    pub(super) fn token_id(&self) -> &str {
+        self.annotation("kontiki.local/token-id")
+    }
+
     pub(super) fn token(&self) -> Option<String> {
         String::from_utf8(STANDARD.decode(self.data.get(TOKEN)?).ok()?).ok()
     }

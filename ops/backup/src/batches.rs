@@ -28,9 +28,9 @@ const FIRST: [&str; 7] =
 pub(crate) type WrittenKeys = BTreeSet<Key>;
 
 /// The operations on one object, with their conditions.
-struct Item<'a> {
+struct Item {
     /// The restored version, or the one that goes.
-    object: &'a Object,
+    object: Object,
     part: Transaction,
 }
 
@@ -99,14 +99,17 @@ fn split(whole: Transaction, states: States<'_>, written: &WrittenKeys) -> Vec<T
 }
 
 /// The items, and the conditions on other objects, which every part needs.
-fn itemized(whole: Transaction, States { now, then, .. }: States<'_>) -> (Vec<Item<'_>>, Vec<Precondition>) {
+fn itemized(whole: Transaction, States { now, .. }: States<'_>) -> (Vec<Item>, Vec<Precondition>) {
     let mut items = BTreeMap::new();
     for operation in whole.operations {
         let key = operation.key();
-        let entry = then.entry(key).or_else(|| now.entry(key)).expect("a plan writes objects of its states");
-        let item = items
-            .entry(key.clone())
-            .or_insert_with(|| Item { object: &entry.object, part: Transaction::default() });
+        let object = match &operation {
+            Operation::Put(object) => object,
+            Operation::Delete(key) => &now.entry(key).expect("a plan deletes present objects").object,
+        };
+        // The deletion of a replaced object precedes its restored version.
+        let part = items.remove(key).map(|item: Item| item.part).unwrap_or_default();
+        let item = items.entry(key.clone()).or_insert(Item { object: object.clone(), part });
         item.part.operations.push(operation);
     }
     let (mut shared, services) =
@@ -114,7 +117,7 @@ fn itemized(whole: Transaction, States { now, then, .. }: States<'_>) -> (Vec<It
     for precondition in whole.preconditions {
         let item = match &precondition {
             Precondition::Unchanged { range, .. } if precondition.subject().is_none() => {
-                items.range_mut(&services..).map(|(_, item)| item).find(|item| range.covers(item.object))
+                items.range_mut(&services..).map(|(_, item)| item).find(|item| range.covers(&item.object))
             }
             _ => precondition.subject().and_then(|key| items.get_mut(key)),
         };
@@ -130,8 +133,8 @@ fn itemized(whole: Transaction, States { now, then, .. }: States<'_>) -> (Vec<It
 }
 
 /// The groups of items that depend on each other, in the order in which they are written.
-fn grouped<'a>(items: Vec<Item<'a>>, states: States<'_>) -> Vec<Vec<Item<'a>>> {
-    let objects: Vec<&Object> = items.iter().map(|item| item.object).collect();
+fn grouped(items: Vec<Item>, states: States<'_>) -> Vec<Vec<Item>> {
+    let objects: Vec<Object> = items.iter().map(|item| item.object.clone()).collect();
     let by_uid: BTreeMap<&str, usize> =
         objects.iter().zip(0..).map(|(object, at)| (&*object.uid, at)).collect();
     let by_key: BTreeMap<&Key, usize> =
@@ -152,7 +155,7 @@ fn grouped<'a>(items: Vec<Item<'a>>, states: States<'_>) -> Vec<Vec<Item<'a>>> {
         let may_wait = !is_owner[at] && ![CLAIMS, VOLUMES].contains(&&*item.object.key.resource);
         groups.entry(leader(&mut leaders, at)).or_default().push(((may_wait, depth), item));
     }
-    let ordered = |mut group: Vec<((bool, usize), Item<'a>)>| {
+    let ordered = |mut group: Vec<((bool, usize), Item)>| {
         group.sort_by_key(|(order, _)| *order);
         group.into_iter().map(|(_, item)| item).collect::<Vec<_>>()
     };
@@ -182,7 +185,7 @@ fn holder(object: &Object, States { open, .. }: States<'_>) -> Option<Key> {
     Some(Key::new(resource, reference["namespace"].as_str()?, reference["name"].as_str()?))
 }
 
-impl Item<'_> {
+impl Item {
     fn bytes(&self) -> usize {
         let bytes = |operation: &Operation| {
             if let Operation::Put(object) = operation { object.cost() } else { SMALL_BYTES }

@@ -59,9 +59,8 @@ impl Member {
 /// Loads a state for a running server, or for a new cluster. `from` is a directory, or the description of one backup. Also
 /// returns the highest revision at which a backup in the directory begins.
 pub fn load(from: &Path, member: Option<&Member>, at: Moment) -> Result<(LoadedState, Revision), Failure> {
-    let is_one = from.extension().is_some_and(|end| end == "json")
-        && !command::machine::path(from).is_ok_and(|from| from.is_dir());
-    let dir = from.parent().filter(|_| is_one).unwrap_or(from);
+    let dir = directory_of(from);
+    let is_one = dir != from;
     let (mut backups, shown) = (folder::list(dir)?, dir.display());
     let highest = Revision(backups.last().map_or(0, |last| last.revision));
     backups.retain(|backup| !is_one || backup.path == from);
@@ -78,6 +77,13 @@ pub fn load(from: &Path, member: Option<&Member>, at: Moment) -> Result<(LoadedS
         .fix(format!("see what they cover: kontiki backup list {shown}"))
     })?;
     Ok((backup.load(at)?, highest))
+}
+
+/// The directory of the backups, also if `from` names one of them.
+pub(crate) fn directory_of(from: &Path) -> &Path {
+    let is_one = from.extension().is_some_and(|end| end == "json")
+        && !command::machine::path(from).is_ok_and(|from| from.is_dir());
+    from.parent().filter(|_| is_one).unwrap_or(from)
 }
 
 /// The last backup of a server's history, or of the history that follows the others. No archive is read.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use access::seal::{AssociatedData, Keyring};
+use access::seal::Keyring;
 use command::failure::{Code, Failure};
 use command::machine;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use raft_store::{Key, Object, Store, View};
+use raft_store::{Store, View};
 use serde::{Deserialize, Serialize};
 
 use crate::batches::{self, WrittenKeys};
@@ -16,6 +17,7 @@ use crate::folder::{self, Backup, LoadedState};
 use crate::history::{self, Member};
 use crate::moment::Moment;
 use crate::schedule::{Backups, Schedule, Step};
+pub use crate::selection::open;
 use crate::selection::{Effect, RestoredClaim, Selection, States};
 use crate::writer;
 
@@ -63,6 +65,12 @@ pub struct Report {
     pub last: Option<Backup>,
     /// Why the last step of the schedule failed.
     pub failure: Option<Failure>,
+    /// Why `directory` cannot be listed. Credentials that allow only writes are no such failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unlisted: Option<Failure>,
+    /// The name of the backup whose archive is being written, if `directory` no longer contains it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost: Option<String>,
 }
 
 /// What a restore has written, or what a dry run would write.
@@ -84,20 +92,6 @@ pub struct RestoreReport {
     pub claims: Vec<RestoredClaim>,
 }
 
-/// Decodes a stored object.
-pub fn open(object: &Object, keyring: Option<&Keyring>) -> Option<Value> {
-    let Key { resource, namespace, name } = &object.key;
-    match object.sealing {
-        None => serde_json::from_slice(&object.bytes).ok(),
-        Some(_) => serde_json::from_slice(
-            &keyring?
-                .open(AssociatedData { resource, namespace, name, uid: &object.uid }, &object.bytes)
-                .ok()?,
-        )
-        .ok(),
-    }
-}
-
 fn unavailable(error: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Unavailable, "the cluster did not confirm the request")
         .why(error)
@@ -115,10 +109,27 @@ impl Report {
     pub fn of(backups: &Backups, data: &Path) -> Self {
         let view = backups.store.view();
         let (directory, cluster) = (directory(&view, data), folder::cluster_of(&view));
-        let mut all =
-            directory.iter().flat_map(|dir| folder::list(dir).unwrap_or_default()).collect::<Vec<_>>();
+        let Step { archives_to, archived_until, failure, backup } = backups.last_step();
+        let open = backup.filter(|_| archives_to == directory);
+        let (mut all, unlisted) = match directory.as_deref().map(|dir| (dir, folder::list(dir))) {
+            Some((_, Ok(all))) => (all, None),
+            Some((dir, Err(failure)))
+                if failure.code() == Code::Permission as u8 && crate::files::is_url(dir) =>
+            {
+                (Vec::from_iter(open.clone()), None)
+            }
+            Some((_, Err(failure))) if failure.code() != Code::NotFound as u8 => (Vec::new(), Some(failure)),
+            _ => (Vec::new(), None),
+        };
         all.retain(|backup| backup.cluster == cluster);
-        let Step { archives_to, archived_until, failure } = backups.last_step();
+        // A backup is removed only after the next one has been written.
+        let is_lost = |open: &Backup| {
+            unlisted.is_none()
+                && !all
+                    .iter()
+                    .any(|one| one.server == open.server && one.scheduled && one.revision >= open.revision)
+        };
+        let lost = open.filter(is_lost).map(|open| open.name);
         Self {
             schedule: Schedule::of(&view).unwrap_or_default(),
             directory,
@@ -127,6 +138,8 @@ impl Report {
             archives_to,
             archived_until,
             failure,
+            unlisted,
+            lost,
         }
     }
 }
@@ -144,7 +157,7 @@ impl Request {
         match self {
             Self::Report => Ok(json!(Report::of(backups, data))),
             Self::Create(dir) => {
-                current(store)?;
+                crate::schedule::refuse_in_copy(&current(store)?)?;
                 let seen = LoadedState { state: store.frozen(), time: Timestamp::now() };
                 let existing = folder::existing(&dir, &folder::cluster_of(seen.state.view()))?;
                 let lineage = writer::lineage(store, &existing)?;
@@ -163,7 +176,7 @@ impl Request {
                         .fix("name a directory with --from")
                 })?;
                 let (loaded, _) = history::load(&from, Some(&Member::of(store)), at)?;
-                let (keyring, mut written) = (read_keyring()?, WrittenKeys::default());
+                let (keyring, mut written) = (Arc::new(read_keyring()?), WrittenKeys::default());
                 match restore(store, (&loaded, &keyring), &selection, dry_run, &mut written) {
                     Ok(restored) => Ok(json!(restored)),
                     Err(failure) if written.is_empty() => Err(failure),
@@ -181,7 +194,7 @@ fn current(store: &Store) -> Result<View, Failure> {
 /// Plans and writes until all objects are restored. A later plan leaves alone what an earlier one has written.
 fn restore(
     store: &Store,
-    (loaded, keyring): (&LoadedState, &Keyring),
+    (loaded, keyring): (&LoadedState, &Arc<Keyring>),
     selection: &Selection,
     dry_run: bool,
     written: &mut WrittenKeys,
@@ -191,7 +204,7 @@ fn restore(
     while attempts < ATTEMPTS_MAX {
         let now = current(store)?;
         let states = States { now: &now, then, open: &|object| open(object, Some(keyring)) };
-        let plan = selection.plan(states)?;
+        let plan = selection.plan(states, keyring)?;
         let (objects, warnings, before) = (plan.effects, plan.warnings, written.len());
         let restored = match first.take().filter(|_| before > 0) {
             Some(first) => {

@@ -1,31 +1,30 @@
 //! Computes the transaction that takes a namespace or an object back to an earlier state.
 //!
-//! It writes the stored bytes, without admission. It therefore keeps the rules itself that admission would: each object has its
-//! namespace and its definition, and each Service its addresses and node ports.
+//! The crate `restoration` decides what happens to each object. This module writes the result to the store without admission, so it
+//! also keeps what admission would: each object has its namespace, and each address of a Service its IPAddress.
 
-mod sets;
+mod addresses;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
 
+use access::seal::{AssociatedData, Keyring};
+use api_objects::tree::str_at;
+use apiserver::transfer::Converter;
 use command::failure::{Code, Failure};
+use jiff::Timestamp;
 use json_tree::Value;
-use raft_store::{Entry, Interest, Key, Object, Operation, Precondition, Transaction, View};
+use raft_store::{Entry, Key, Object, Operation, Origin, Precondition, Transaction, View};
+use restoration::{Decision, Refusal, State, Way, shown};
 use serde::{Deserialize, Serialize};
 
+use crate::history;
+use crate::moment::Moment;
+
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
-const ADDRESSES: &str = "ipaddresses.networking.k8s.io";
-/// Existing objects of these resources stand for something outside the store, or hold other objects.
-const BOUND: [&str; 8] = [
-    "pods",
-    "nodes",
-    "persistentvolumeclaims",
-    "persistentvolumes",
-    "leases.coordination.k8s.io",
-    "resourceclaims.resource.k8s.io",
-    ADDRESSES,
-    DEFINITIONS,
-];
+const NAMESPACES: &str = "namespaces";
 
 /// A namespace, or one object.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,8 +83,48 @@ pub(crate) struct States<'a> {
     pub(crate) open: &'a dyn Fn(&Object) -> Option<Value>,
 }
 
-fn shown(key: &Key) -> String {
-    format!("{}/{}", key.resource, key.name)
+/// Encodes the objects that do not come back exactly as they were.
+struct Encoder<'a> {
+    converter: Converter,
+    states: States<'a>,
+    /// The custom resources whose definitions the converter has.
+    defined: BTreeSet<Arc<str>>,
+}
+
+/// Decodes a stored object.
+pub fn open(object: &Object, keyring: Option<&Keyring>) -> Option<Value> {
+    let Key { resource, namespace, name } = &object.key;
+    match object.sealing {
+        None => serde_json::from_slice(&object.bytes).ok(),
+        Some(_) => serde_json::from_slice(
+            &keyring?
+                .open(AssociatedData { resource, namespace, name, uid: &object.uid }, &object.bytes)
+                .ok()?,
+        )
+        .ok(),
+    }
+}
+
+/// What a restore of the whole cluster to the state `then` makes valid again or runs again. `from` and `at` have selected that state.
+pub fn revived(from: &Path, at: Moment, then: &View, keyring: &Keyring) -> Vec<String> {
+    let (directory, open) = (history::directory_of(from), |object: &Object| open(object, Some(keyring)));
+    let mut warnings = Vec::new();
+    let mut since = "the last backup";
+    if at != Moment::Latest || directory != from {
+        let latest = history::load(directory, None, Moment::Latest).map(|(latest, _)| latest);
+        let cluster = crate::folder::cluster_of(then);
+        match latest.ok().filter(|latest| crate::folder::cluster_of(latest.state.view()) == cluster) {
+            Some(latest) => {
+                let [then, latest] = [then, latest.state.view()].map(|view| State { view, open: &open });
+                warnings.extend(restoration::revived(then, latest).iter().map(ToString::to_string));
+            }
+            None => since = "the restored state",
+        }
+    }
+    warnings.push(format!(
+        "secrets/* and other objects are as they were: tokens and permissions that were revoked after {since} are valid again, and Jobs that have ended since then run again"
+    ));
+    warnings
 }
 
 fn refused(what: String, fix: &str) -> Failure {
@@ -126,168 +165,143 @@ impl Selection {
         }
     }
 
-    pub(crate) fn plan(&self, states: States<'_>) -> Result<Plan, Failure> {
-        let (mut plan, keys) = (Plan::default(), volumes::with_claims(self.keys(states)?, states));
-        let mut written = BTreeSet::new();
-        for key in keys.iter().filter(|key| !volumes::is_operation(key)) {
-            if let Some(effect) = effect(key, states)? {
-                let effect = plan.spare_claims(key, effect, states);
-                plan.effects.insert(shown(key), effect);
-                written.extend((effect != Effect::Stays).then(|| key.clone()));
-            }
-        }
+    pub(crate) fn plan(&self, states: States<'_>, keyring: &Arc<Keyring>) -> Result<Plan, Failure> {
+        let (States { now, then, open }, keys, time) = (states, self.keys(states)?, Timestamp::now());
+        let named = keys.first().filter(|_| self.object.is_some()).cloned();
+        let (mut plan, mut keys) = (Plan::default(), volumes::with_claims(keys, states));
+        plan.require_namespace(named.as_ref(), &self.namespace, states)?;
+        let rules = restoration::plan(restoration::Request {
+            way: Way::Restore,
+            now: State { view: now, open },
+            then: State { view: then, open },
+            keys: &keys,
+            named: named.as_ref(),
+            is_last_state: false,
+            time,
+            node_ports: addresses::node_ports(states),
+            new_uid: &new_uid,
+            may_list: &|_, _| true,
+        });
+        let rules = rules.map_err(|Refusal { what, fix }| refused(what, &fix))?;
+        plan.warnings.extend(rules.warnings.iter().map(ToString::to_string));
+        // An object that is left out needs no volume.
+        keys.retain(|key| rules.decisions.contains_key(key) || now.entry(key).is_some());
         plan.add_volumes(&keys, self.with_data, states)?;
-        let mut addresses = BTreeMap::new();
-        // Namespaces have no namespace, and so come before their objects.
-        let mut ordered: Vec<&Key> = written.iter().collect();
-        ordered.sort_by_key(|key| &key.namespace);
-        for key in ordered {
-            if let Some(entry) = states.then.entry(key) {
-                plan.check_needs(&entry.object, &written, states)?;
-            }
-            if &*key.resource == "services" {
-                move_addresses(key, &written, states, &mut addresses)?;
-            }
-            plan.write(
-                key,
-                states.now.entry(key).map(AsRef::as_ref),
-                states.then.entry(key).map(AsRef::as_ref),
-            );
+        for owner in rules.owners.iter().filter_map(|key| now.entry(key)) {
+            let Object { key, uid, .. } = &owner.object;
+            plan.transaction.preconditions.push(Precondition::Uid(key.clone(), uid.clone()));
         }
-        for (key, is_held) in addresses {
-            plan.write(
-                &key,
-                states.now.entry(&key).map(AsRef::as_ref),
-                states.then.entry(&key).filter(|_| is_held).map(AsRef::as_ref),
-            );
-        }
+        let encoder =
+            Encoder { converter: Converter::new(keyring.clone()), states, defined: BTreeSet::new() };
+        plan.execute(rules.decisions, encoder)?;
+        let [user, client, request] = ["kontiki-restore", "kontiki", "restore"].map(Into::into);
+        plan.transaction.origin =
+            Some(Origin { time_us: time.as_microsecond(), user, client, request }.into());
         Ok(plan)
     }
 }
 
-fn effect(key: &Key, States { now, then, open }: States<'_>) -> Result<Option<Effect>, Failure> {
-    let (present, earlier) =
-        (now.entry(key).map(|entry| &entry.object), then.entry(key).map(|entry| &entry.object));
-    let Some(present) = present else { return Ok(Some(Effect::Returns)) };
-    let metadata = open(present).unwrap_or_default()["metadata"].take();
-    let (is_namespace, is_ending) =
-        (&*key.resource == "namespaces", metadata["deletionTimestamp"].is_string());
-    if is_namespace && is_ending {
-        return Err(refused(
-            format!("the namespace {} is being deleted", key.name),
-            "wait until it is gone, and repeat the command",
-        ));
-    }
-    let is_same = earlier.is_some_and(|earlier| earlier.uid == present.uid);
-    let is_held = is_namespace || metadata["finalizers"].as_array().is_some_and(|list| !list.is_empty());
-    Ok(match earlier {
-        Some(earlier) if earlier == present => None,
-        _ if volumes::is_password(key) => Some(Effect::Stays),
-        _ if BOUND.contains(&&*key.resource) || is_ending || (is_held && !is_same) => Some(Effect::Stays),
-        Some(_) => Some(Effect::Changes),
-        None => Some(Effect::Goes),
-    })
-}
-
-/// Records which IPAddress objects a Service needs, and which it releases.
-fn move_addresses(
-    service: &Key,
-    written: &BTreeSet<Key>,
-    states: States<'_>,
-    addresses: &mut BTreeMap<Key, bool>,
-) -> Result<(), Failure> {
-    let tree = |view: &View, key: &Key| view.entry(key).and_then(|entry| (states.open)(&entry.object));
-    for (view, is_held) in [(states.now, false), (states.then, true)] {
-        for address in tree(view, service).unwrap_or_default()["spec"]["clusterIPs"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-        {
-            let key = Key::new(ADDRESSES, "", address);
-            let holder = tree(states.now, &key).map(|found| {
-                let [resource, namespace, name] = ["resource", "namespace", "name"]
-                    .map(|part| found["spec"]["parentRef"][part].as_str().unwrap_or_default());
-                Key::new(resource, namespace, name)
-            });
-            match holder.filter(|holder| !written.contains(holder)) {
-                Some(holder) if is_held => return Err(taken(service, address, &holder)),
-                Some(_) => {}
-                None => *addresses.entry(key).or_default() |= is_held,
-            }
-        }
-    }
-    Ok(())
-}
-
-fn taken(service: &Key, what: &str, holder: &Key) -> Failure {
-    refused(
-        format!("{} had {what}, which {holder} has now", shown(service)),
-        "delete that Service, restore, and create it again",
-    )
+fn new_uid() -> String {
+    uuid::Uuid::new_v4().to_string()
 }
 
 impl Plan {
+    /// The controller of namespaces deletes whatever is put into one that is being deleted.
+    fn require_namespace(
+        &mut self,
+        named: Option<&Key>,
+        selected: &str,
+        States { now, open, .. }: States<'_>,
+    ) -> Result<(), Failure> {
+        let inner = named.filter(|key| &*key.resource != NAMESPACES);
+        let name = inner.map_or(named.map_or(selected, |key| &key.name), |key| &key.namespace);
+        let namespace = Key::new(NAMESPACES, "", name);
+        let Some(entry) = now.entry(&namespace) else {
+            return inner.filter(|_| !name.is_empty()).map_or(Ok(()), |key| {
+                let what = format!("{} needs {}, which is gone", shown(key), shown(&namespace));
+                Err(refused(what, "restore or create that first"))
+            });
+        };
+        if open(&entry.object).is_some_and(|tree| tree["metadata"]["deletionTimestamp"].is_string()) {
+            return Err(refused(
+                format!("the namespace {name} is being deleted"),
+                "wait until it is gone, and repeat the command",
+            ));
+        }
+        self.transaction.preconditions.push(Precondition::AtRevision(namespace, entry.revision));
+        Ok(())
+    }
+
+    fn execute(
+        &mut self,
+        decisions: BTreeMap<Key, Decision>,
+        mut encoder: Encoder<'_>,
+    ) -> Result<(), Failure> {
+        let States { now, then, .. } = encoder.states;
+        // Namespaces have no namespace, and so come before their objects.
+        let mut ordered = Vec::from_iter(decisions);
+        ordered.sort_by(|(one, _), (other, _)| one.namespace.cmp(&other.namespace));
+        let (mut services, mut resources) = (BTreeMap::new(), BTreeSet::new());
+        for (key, decision) in ordered {
+            let present = now.entry(&key).map(AsRef::as_ref);
+            let effect = match &decision {
+                Decision::Write(_) => present.map_or(Effect::Returns, |_| Effect::Changes),
+                Decision::Delete | Decision::Collect => Effect::Goes,
+                Decision::Keep => Effect::Stays,
+            };
+            self.effects.insert(shown(&key), effect);
+            let wanted = match decision {
+                Decision::Write(Some(tree)) => Some(encoder.encode(&key, tree)?),
+                Decision::Write(None) => then.entry(&key).map(|entry| entry.object.clone()),
+                Decision::Delete => None,
+                Decision::Collect | Decision::Keep => continue,
+            };
+            self.write(&key, present, wanted.as_ref());
+            resources.insert(key.resource.clone());
+            if &*key.resource == "services" {
+                services.insert(key, wanted);
+            }
+        }
+        for entry in resources.iter().filter_map(|resource| now.find(DEFINITIONS, "", resource)) {
+            let unchanged = Precondition::AtRevision(entry.object.key.clone(), entry.revision);
+            self.transaction.preconditions.push(unchanged);
+        }
+        self.move_addresses(&services, &mut encoder)
+    }
+
     /// Watchers expect a deletion before an object with another uid.
-    fn write(&mut self, key: &Key, present: Option<&Entry>, wanted: Option<&Entry>) {
+    fn write(&mut self, key: &Key, present: Option<&Entry>, wanted: Option<&Object>) {
         let Transaction { preconditions, operations, .. } = &mut self.transaction;
         preconditions.push(present.map_or_else(
             || Precondition::Absent(key.clone()),
             |entry| Precondition::AtRevision(key.clone(), entry.revision),
         ));
-        let (present, wanted) = (present.map(|entry| &entry.object), wanted.map(|entry| &entry.object));
+        let present = present.map(|entry| &entry.object);
         if present.is_some_and(|present| wanted.is_none_or(|wanted| wanted.uid != present.uid)) {
             operations.push(Operation::Delete(key.clone()));
         }
         operations.extend(wanted.filter(|_| wanted != present).cloned().map(Operation::Put));
     }
+}
 
-    fn check_needs(
-        &mut self,
-        object: &Object,
-        written: &BTreeSet<Key>,
-        States { now, then, open }: States<'_>,
-    ) -> Result<(), Failure> {
-        let (key, name) = (&object.key, shown(&object.key));
-        let tree = open(object).ok_or_else(|| {
+impl Encoder<'_> {
+    fn encode(&mut self, key: &Key, tree: Value) -> Result<Object, Failure> {
+        let States { now, then, open } = self.states;
+        let version = str_at(&tree, "apiVersion").to_owned();
+        let failed = |error| {
             refused(
-                format!("the key that encrypts {name} is missing"),
-                "add it to encryption.key on all servers",
+                format!("cannot encode {} of {version}: {error}", shown(key)),
+                "restore the other objects by their names",
             )
-        })?;
-        if tree["metadata"]["deletionTimestamp"].is_string() {
-            self.warnings.push(format!("{name} was already being deleted then, and will be deleted again"));
-        }
-        let needs = [
-            Key::new("namespaces", "", key.namespace.clone()),
-            Key::new(DEFINITIONS, "", key.resource.clone()),
-        ];
-        for needed in
-            needs.into_iter().filter(|needed| then.entry(needed).is_some() && !written.contains(needed))
+        };
+        if self.defined.insert(key.resource.clone())
+            && let Some(definition) = now.find(DEFINITIONS, "", &key.resource).and_then(|it| open(&it.object))
         {
-            let entry = now.entry(&needed).ok_or_else(|| {
-                refused(
-                    format!("{name} needs {}, which is gone", shown(&needed)),
-                    "restore or create that first",
-                )
-            })?;
-            self.transaction.preconditions.push(Precondition::AtRevision(needed, entry.revision));
+            self.converter.adopt(definition).map_err(failed)?;
         }
-        for (attribute, value) in &object.attributes {
-            let Some(port) = attribute.strip_prefix("held.port.") else { continue };
-            if let Some(holder) = now
-                .by_attribute("services", attribute, value)
-                .find(|holder| !written.contains(&holder.object.key))
-            {
-                return Err(taken(key, &format!("the node port {port}"), &holder.object.key));
-            }
-            let range = Interest::Attribute {
-                resource: key.resource.clone(),
-                name: attribute.clone(),
-                value: value.clone(),
-            };
-            self.transaction.preconditions.push(Precondition::Unchanged { range, since: now.revision() });
-        }
-        Ok(())
+        let is_sealed =
+            [now, then].iter().any(|view| view.entry(key).is_some_and(|it| it.object.sealing.is_some()));
+        self.converter.encrypt(is_sealed.then(|| key.resource.to_string()).into_iter().collect());
+        self.converter.adopt(tree).and_then(|decoded| self.converter.object(&decoded)).map_err(failed)
     }
 }

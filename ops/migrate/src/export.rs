@@ -74,21 +74,10 @@ pub struct Report {
 
 /// Whether an object of kube-system holds the addresses, keys, tokens or work of the present servers. Other servers must not use it.
 pub(crate) fn is_of_servers(key: &Key, tree: &Value) -> bool {
-    const MAPS: [&str; 6] =
-        ["backup", "encryption", "encryption-removal", "server-token", "servers", "signing-keys"];
     let groups =
         STANDARD.decode(tree["data"]["auth-extra-groups"].as_str().unwrap_or_default()).unwrap_or_default();
     let is_token = apiserver::signing::TOKEN_GROUPS.iter().any(|group| group.as_bytes() == groups);
-    match &*key.resource {
-        "configmaps" => {
-            key.name.strip_prefix("kontiki-").is_some_and(|name| MAPS.contains(&name))
-                || key.name.starts_with(api_objects::copies::OPERATION)
-        }
-        "secrets" => {
-            is_token || key.name.starts_with("kontiki-invitation-") || &*key.name == "kontiki-server-token"
-        }
-        _ => false,
-    }
+    restoration::is_of_servers(key) || (&*key.resource == "secrets" && is_token)
 }
 
 /// Exports the data in the directory of a stopped server into a new folder, which gets its name only when it is complete.

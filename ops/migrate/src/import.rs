@@ -112,6 +112,7 @@ impl Import {
             }
         };
         step.done(&format!("read {} objects", objects.counts.values().sum::<usize>()));
+        objects.adapt()?;
         let Objects { survey, findings, .. } = &mut objects;
         let release = survey.release()?;
         let cluster = settings::fixed(survey, &request.cluster)?;

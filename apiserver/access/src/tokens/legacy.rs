@@ -34,6 +34,9 @@ pub struct SecretClaims {
     /// Tokens of this server have no audience. Tokens signed by other software may have some.
     #[serde(skip_serializing)]
     aud: Option<Tree>,
+    /// Makes the token differ from an earlier one of the same Secret and account. Verifiers ignore it.
+    #[serde(skip_serializing_if = "String::is_empty", skip_deserializing)]
+    jti: String,
 }
 
 impl Default for SecretClaims {
@@ -83,7 +86,14 @@ impl SecretClaims {
             uid: account.uid.clone(),
             sub: service_account_username(namespace, &account.name),
             aud: None,
+            jti: String::new(),
         }
+    }
+
+    /// Gives the token an id, unless that is empty.
+    #[must_use]
+    pub fn with_id(self, id: &str) -> SecretClaims {
+        SecretClaims { jti: id.to_owned(), ..self }
     }
 
     /// Returns the user that the token identifies.

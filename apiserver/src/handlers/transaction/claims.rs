@@ -162,7 +162,7 @@ impl Claim<'_> {
             }
             None => {
                 unmark(&mut volume);
-                super::item::begin_life(&mut volume);
+                restoration::begin_life(&mut volume);
                 Item::Create(volume)
             }
         };
@@ -264,7 +264,7 @@ fn last_version(context: &Context, reader: &mut Reader, key: &Key) -> ApiResult<
 }
 
 /// Removes entries of a map.
-pub(super) fn forget(object: &mut Tree, pointer: &str, is_outdated: &dyn Fn(&str) -> bool) {
+fn forget(object: &mut Tree, pointer: &str, is_outdated: &dyn Fn(&str) -> bool) {
     if let Some(map) = object.pointer_mut(pointer).and_then(Tree::as_object_mut) {
         map.retain(|name, _| !is_outdated(name));
     }

@@ -3,7 +3,6 @@
 
 use crate::resources::status::{ApiError, ApiResult};
 use bytes::Bytes;
-use kinds::tree;
 use mvcc::{Key, View};
 use schema::Tree;
 use serde::de::{IgnoredAny, SeqAccess, Visitor};
@@ -13,17 +12,6 @@ use serde_json::value::RawValue;
 /// Number of objects in one transaction. The size of the log's entries limits their sum. The changes fit into the backlog of a
 /// watch, so one transaction does not end the watches of a resource.
 const ITEMS_MAX: usize = 4000;
-
-/// The fields that the server and the controllers set for one life of an object.
-const OF_ONE_LIFE: [&str; 7] = [
-    "metadata.uid",
-    "metadata.creationTimestamp",
-    "metadata.generation",
-    "metadata.deletionTimestamp",
-    "metadata.deletionGracePeriodSeconds",
-    "metadata.ownerReferences",
-    "status",
-];
 
 /// An object with what to do with it.
 #[derive(Deserialize)]
@@ -99,11 +87,6 @@ pub(super) fn check_count(count: usize) -> ApiResult<()> {
         return Err(ApiError::TooLarge(format!("a transaction has at most {ITEMS_MAX} items, not {count}")));
     }
     Ok(())
-}
-
-/// Makes an earlier version of an object one that can be created.
-pub(super) fn begin_life(object: &mut Tree) {
-    OF_ONE_LIFE.iter().for_each(|path| drop(tree::remove(object, path)));
 }
 
 impl Link {

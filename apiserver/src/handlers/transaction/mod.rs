@@ -5,6 +5,7 @@
 mod claims;
 mod item;
 mod revert;
+mod rules;
 mod undelete;
 
 pub(crate) use revert::revert;

@@ -1,14 +1,16 @@
 //! Creates a deleted object again, or a deleted namespace with its contents, as it was before its deletion began. The
-//! objects are new ones, which the user creates in one transaction; their controllers create the dependents again.
+//! objects are new ones, which the user creates in one transaction; their controllers create the dependents again. This
+//! module finds the objects and orders them, and the crate `restoration` decides how they come back.
 
-use super::claims::{self, Claim, forget};
+use super::claims::{self, Claim};
 use super::commit;
-use super::item::{self, GeneratedItem, Item, Link};
+use super::item::{GeneratedItem, Item, Link};
+use super::rules::{Selection, may_list};
 use crate::filters::bodies::weight;
 use crate::handlers::history::reach::{self, Reach};
 use crate::handlers::history::{self, Moment, too_old, unreadable};
 use crate::handlers::registry::propose::linearizable;
-use crate::resources::catalog::Kind;
+use crate::resources::catalog::{DEFINITIONS, Kind};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
 use access::GrantScope;
@@ -17,19 +19,19 @@ use json_tree::json;
 use kinds::tree;
 use mvcc::{ChangeKind, Entry, Key, Revision, View};
 use raft_store::past::{FLEETING, Reader, Record, Scope};
+use restoration::{Decision, Way, shown};
 use schema::Tree;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-/// Annotation of a Secret with a token: the uid of its service account. The Secret is deleted if the account has another.
-const ACCOUNT: &str = "kubernetes.io/service-account.uid";
 /// What admission needs before it accepts pods, in this order.
 const FIRST: [&str; 2] = ["serviceaccounts", "limitranges"];
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const SETS: &str = "statefulsets.apps";
-/// The resources whose content a controller cannot create again: data, and the passwords and settings that belong to it.
-const STATEFUL: [&str; 3] = [CLAIMS, "secrets", "configmaps"];
+/// The number of owners that are created ahead of their turn for one dependent. It ends circles.
+const DEPTH_MAX: usize = 64;
 /// Number of times that the objects are chosen, if their volumes keep changing. The deletion of a volume takes five writes.
 const ATTEMPTS_MAX: usize = 20;
 /// All attempts together wait for ten seconds.
@@ -38,6 +40,8 @@ const CATCHING_UP_PAUSE: Duration = Duration::from_millis(500);
 /// The objects to create.
 struct RestoreSet {
     revision: Revision,
+    /// The objects of the earlier state, in the order of their creation.
+    selected: Vec<Arc<Entry>>,
     objects: Vec<GeneratedItem>,
     /// The keys of the objects so far, by their earlier uids.
     keys: BTreeMap<String, Key>,
@@ -104,13 +108,15 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
         });
     }
     let missing = || ApiError::not_found(&kind.group_resource, name);
-    let revision = match Moment::of(context, "at")? {
+    let at = Moment::of(context, "at")?;
+    let is_last_state = resource == "namespaces" && at.is_none();
+    let revision = match at {
         Some(moment) => history::revision_of(reader, resource, moment)?,
         None => before_deletion(context, reader, &reach, &key)?.ok_or_else(missing)?,
     };
-    let contents = if resource == "namespaces" { contents(context) } else { Vec::new() };
-    let within =
-        contents.iter().map(|kind| Scope { resource: &kind.stored_as, namespace: Some(name), name: None });
+    let contents =
+        if resource == "namespaces" { resources(context, reader, name, revision)? } else { Vec::new() };
+    let within = contents.iter().map(|resource| Scope { resource, namespace: Some(name), name: None });
     let scopes: Vec<Scope<'_>> = within.chain([Scope::of(&key)]).collect();
     let view =
         reader.view_at(&scopes, revision).map_err(unreadable)?.ok_or_else(|| too_old(reader, resource))?;
@@ -124,6 +130,7 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
     }
     let mut found = RestoreSet {
         revision: view.revision(),
+        selected: Vec::new(),
         objects: Vec::new(),
         keys: BTreeMap::new(),
         volumes: Vec::new(),
@@ -132,12 +139,13 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
         is_at_home: ![CLAIMS, SETS].contains(&resource)
             || Reach::in_namespace(context, reader, namespace)?.covers(view.revision()),
     };
-    found.add(context, reader, main)?;
+    found.select(context, main)?;
     match resource {
-        "namespaces" => found.add_contents(context, reader, &view, name)?,
-        SETS => found.add_claims_of(context, reader, main)?,
+        "namespaces" => found.select_contents(context, reader, (&view, &contents), name)?,
+        SETS => found.select_claims_of(context, reader, main)?,
         _ => {}
     }
+    found.add_selected(context, reader, (kind, &key), is_last_state)?;
     Ok(found)
 }
 
@@ -187,50 +195,60 @@ fn contents(context: &Context) -> Vec<&Kind> {
     kinds
 }
 
-/// Whether these are Endpoints that a controller writes, although they name no owner.
-fn is_derived(view: &View, entry: &Entry) -> bool {
-    let Key { resource, namespace, name } = &entry.object.key;
-    &**resource == "endpoints"
-        && entry.object.label("endpoints.kubernetes.io/managed-by").is_some()
-        && view.find("services", namespace, name).is_some()
-}
-
-/// The reference to the controller of an object.
-fn controller(context: &Context, entry: &Entry) -> ApiResult<Option<Tree>> {
-    if entry.object.owners.is_empty() {
-        return Ok(None);
+/// The resources of [`contents`], and those that were defined then and are not served as they were. The rules announce the objects
+/// of the latter, which only a user with permissions in all namespaces may know.
+fn resources(
+    context: &Context,
+    reader: &mut Reader,
+    namespace: &str,
+    revision: Revision,
+) -> ApiResult<Vec<Arc<str>>> {
+    let mut resources: Vec<Arc<str>> = contents(context).iter().map(|kind| kind.stored_as.clone()).collect();
+    let may_see = |resource: &str| may_list(context, resource, namespace) == Some(GrantScope::Cluster);
+    if !may_see(DEFINITIONS) {
+        return Ok(resources);
     }
-    let object = context.server.codec.stored_tree(&entry.object)?;
-    Ok(tree::list_at(&object, "metadata.ownerReferences")
-        .iter()
-        .find(|owner| owner["controller"] == true)
-        .cloned())
+    let scope = Scope { resource: DEFINITIONS, namespace: None, name: None };
+    let then = reader.view_at(&[scope], revision).map_err(unreadable)?.unwrap_or_default();
+    let known: BTreeSet<Arc<str>> = resources.iter().cloned().collect();
+    for Entry { object, .. } in then.list(DEFINITIONS, None, None).map(Arc::as_ref) {
+        let (name, present) = (&object.key.name, reader.now().entry(&object.key));
+        let is_global = context.catalog.stored_as(name).is_some_and(|kind| !kind.resource.namespaced);
+        let was_global = is_global && present.is_some_and(|present| present.object.uid == object.uid);
+        resources.extend((!known.contains(name) && !was_global && may_see(name)).then(|| name.clone()));
+    }
+    Ok(resources)
 }
 
 impl RestoreSet {
-    fn add_contents(
+    fn select(&mut self, context: &Context, entry: &Arc<Entry>) -> ApiResult<()> {
+        context.spend(weight::of_json(&entry.object.bytes))?;
+        // The error names a missing key.
+        context.server.codec.plain(&entry.object)?;
+        self.selected.push(entry.clone());
+        Ok(())
+    }
+
+    fn select_contents(
         &mut self,
         context: &Context,
         reader: &mut Reader,
-        view: &View,
+        (view, resources): (&View, &[Arc<str>]),
         namespace: &str,
     ) -> ApiResult<()> {
-        let contents = contents(context);
         // The history contains more than what comes back, so the user must be able to read all of it already.
-        self.continues = contents.iter().all(|kind| {
-            reach::granted(context, &permission("list", kind).in_namespace(namespace))
-                == Some(GrantScope::Cluster)
-        });
+        self.continues = resources
+            .iter()
+            .all(|resource| may_list(context, resource, namespace) == Some(GrantScope::Cluster));
         if !self.continues {
             let why = "that needs the permission to list every resource in all namespaces";
             self.warnings.push(format!("namespaces/{namespace} comes back without its history: {why}"));
         }
-        let (mut controlled, mut quotas) = (Vec::new(), Vec::new());
-        for kind in contents {
-            let entries = view.list(&kind.stored_as, Some(namespace), None);
-            for (at, entry) in entries.filter(|entry| !is_derived(view, entry)).enumerate() {
+        for resource in resources {
+            for (at, entry) in view.list(resource, Some(namespace), None).enumerate() {
                 if at == 0 {
-                    let list = permission("list", kind).in_namespace(namespace);
+                    let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+                    let list = Attributes::resource("list", group, plural).in_namespace(namespace);
                     if !Reach::of(context, reader, &list)?.covers(view.revision()) {
                         return Err(reach::refusal(
                             context,
@@ -240,42 +258,27 @@ impl RestoreSet {
                     }
                 }
                 context.spend(0)?;
-                match controller(context, entry)? {
-                    _ if context.server.codec.deleted(&entry.object)?.is_some() => {}
-                    Some(owner) if STATEFUL.contains(&&*kind.stored_as) => controlled.push((entry, owner)),
-                    Some(_) => {}
-                    None if &*kind.stored_as == "resourcequotas" => quotas.push(entry),
-                    None => self.add(context, reader, entry)?,
+                // Most objects of a large namespace are pods, which must not count against the memory of the request.
+                if entry.object.owners.is_empty()
+                    || !restoration::is_recreated(resource, &context.server.codec.stored_tree(&entry.object)?)
+                {
+                    self.select(context, entry)?;
                 }
             }
         }
-        for (entry, owner) in controlled {
-            // The claim of a pod ends with that pod. Any other claim would come back empty if it were left to its controller.
-            let is_data = &*entry.object.key.resource == CLAIMS && owner["kind"] != "Pod";
-            if is_data || self.keys.contains_key(tree::str_at(&owner, "uid")) {
-                self.add(context, reader, entry)?;
-            }
-        }
-        quotas.into_iter().try_for_each(|entry| self.add(context, reader, entry))
+        Ok(())
     }
 
-    /// Adds the claims that have gone with a StatefulSet or after it. Its controller would replace them with empty ones.
-    fn add_claims_of(&mut self, context: &Context, reader: &mut Reader, set: &Entry) -> ApiResult<()> {
+    /// Selects the claims that have gone with a StatefulSet or after it.
+    fn select_claims_of(&mut self, context: &Context, reader: &mut Reader, set: &Entry) -> ApiResult<()> {
         let (Key { namespace, name: set_name, .. }, codec) = (&set.object.key, &context.server.codec);
         let Some(kind) = context.catalog.stored_as(CLAIMS) else { return Ok(()) };
         let scope = Scope { resource: CLAIMS, namespace: Some(namespace), name: None };
         let view = reader.view_at(&[scope], self.revision).map_err(unreadable)?;
         let (view, set) = (view.ok_or_else(|| too_old(reader, CLAIMS))?, codec.stored_tree(&set.object)?);
-        let templates = tree::list_at(&set, "spec.volumeClaimTemplates").iter();
-        let prefixes: Vec<String> = templates
-            .map(|template| format!("{}-{set_name}-", tree::str_at(template, "metadata.name")))
-            .collect();
         for entry in view.list(CLAIMS, Some(namespace), None) {
             let name = &*entry.object.key.name;
-            let mut ordinals = prefixes.iter().filter_map(|prefix| name.strip_prefix(prefix));
-            if !ordinals.any(|ordinal| ordinal.parse::<u32>().is_ok())
-                || codec.deleted(&entry.object)?.is_some()
-            {
+            if !restoration::is_claim_of(&set, name) || codec.deleted(&entry.object)?.is_some() {
                 continue;
             }
             if let Some(present) = reader.now().entry(&entry.object.key) {
@@ -290,7 +293,7 @@ impl RestoreSet {
             let may =
                 |verb| reach::granted(context, &permission(verb, kind).in_namespace(namespace).named(name));
             match may("get").filter(|_| may("create").is_some()) {
-                Some(basis) if basis == GrantScope::Cluster || self.is_at_home => self.add(context, reader, entry)?,
+                Some(basis) if basis == GrantScope::Cluster || self.is_at_home => self.select(context, entry)?,
                 _ => self.warnings.push(format!(
                     "{SETS}/{set_name} gets a new, empty claim {name}, because you may not undelete that; an administrator can do so while the set is scaled to 0 and the new claim is deleted"
                 )),
@@ -299,33 +302,43 @@ impl RestoreSet {
         Ok(())
     }
 
-    fn add(&mut self, context: &Context, reader: &mut Reader, entry: &Entry) -> ApiResult<()> {
-        context.spend(weight::of_json(&entry.object.bytes))?;
-        let (mut object, key) = (context.server.codec.stored_tree(&entry.object)?, &entry.object.key);
-        let links = self.begin_life(&mut object);
-        let (mut warnings, mut volume) = (Vec::new(), None);
-        if links.len() < entry.object.owners.len() {
-            warnings.push("comes back without its owners".to_owned());
+    /// Builds the items for the selected objects that the rules let come back.
+    fn add_selected(
+        &mut self,
+        context: &Context,
+        reader: &mut Reader,
+        named: (&Kind, &Key),
+        is_last_state: bool,
+    ) -> ApiResult<()> {
+        let selected = std::mem::take(&mut self.selected);
+        let versions: BTreeMap<Key, Option<Arc<Entry>>> =
+            selected.iter().map(|entry| (entry.object.key.clone(), Some(entry.clone()))).collect();
+        let (then, keys) =
+            (View::default().rewritten(self.revision, &versions), versions.into_keys().collect());
+        let selection = Selection { way: Way::Undelete, named, keys: &keys, then: &then, is_last_state };
+        let mut plan = selection.plan(context, reader.now())?;
+        self.warnings.extend(plan.warnings.iter().map(ToString::to_string));
+        let returning =
+            Vec::from_iter(selected.iter().filter(|it| plan.decisions.contains_key(&it.object.key)));
+        let uids: BTreeSet<&str> = returning.iter().map(|entry| &*entry.object.uid).collect();
+        for entry in owners_first(&returning) {
+            let Some(Decision::Write(object)) = plan.decisions.remove(&entry.object.key) else { continue };
+            let object = object.map_or_else(|| context.server.codec.stored_tree(&entry.object), Ok)?;
+            self.add(context, reader, (entry, object), &uids)?;
         }
+        Ok(())
+    }
+
+    fn add(
+        &mut self,
+        context: &Context,
+        reader: &mut Reader,
+        (entry, mut object): (&Entry, Tree),
+        returning: &BTreeSet<&str>,
+    ) -> ApiResult<()> {
+        let (key, mut warnings, mut volume) = (&entry.object.key, Vec::new(), None);
+        let links = self.link_owners(&mut object, returning, &mut warnings);
         match &*key.resource {
-            "pods" => ["spec.nodeName", "spec.ephemeralContainers"]
-                .iter()
-                .for_each(|path| drop(tree::remove(&mut object, path))),
-            "jobs.batch" => {
-                warnings.push("runs again".to_owned());
-                renew_job(&mut object);
-            }
-            "secrets"
-                if self
-                    .keys
-                    .contains_key(object["metadata"]["annotations"][ACCOUNT].as_str().unwrap_or("")) =>
-            {
-                warnings.push(
-                    "gets a new token, because its service account is new; give that to its users".to_owned(),
-                );
-                forget(&mut object, "/metadata/annotations", &|name| name == ACCOUNT);
-                tree::remove(&mut object, "data.token");
-            }
             "persistentvolumes" => warnings.extend(claims::renew_volume(context, reader.now(), &mut object)?),
             CLAIMS => {
                 let claim = Claim {
@@ -336,38 +349,59 @@ impl RestoreSet {
                 };
                 let renewed = claim.renew(context, reader, &mut object)?;
                 warnings.extend(renewed.warning);
+                if renewed.read.is_some() && tree::at(&object, "spec.volumeName").is_none() {
+                    warnings.extend(restoration::missing_class(reader.now(), &object));
+                }
                 self.volumes.extend(renewed.read);
                 volume = renewed.volume;
             }
             _ => {}
         }
-        self.warnings.extend(warnings.iter().map(|text| format!("{}/{} {text}", key.resource, key.name)));
+        self.warnings.extend(warnings.iter().map(|text| format!("{} {text}", shown(key))));
         self.keys.insert(entry.object.uid.to_string(), key.clone());
         self.objects.push(GeneratedItem { item: Item::Create(object), links });
         self.objects.extend(volume);
         Ok(())
     }
 
-    /// Removes what belongs to the earlier life of an object. It keeps the owners that have come back before it.
-    fn begin_life(&self, object: &mut Tree) -> Vec<Link> {
-        let owners = tree::list_at(object, "metadata.ownerReferences").iter();
-        let (owners, keys): (Vec<Tree>, Vec<&Key>) = owners
-            .filter_map(|owner| Some((owner.clone(), self.keys.get(tree::str_at(owner, "uid"))?)))
-            .unzip();
-        item::begin_life(object);
-        if !owners.is_empty() {
-            tree::set(object, "metadata.ownerReferences", owners);
+    /// The uid of an undeleted owner is known only when that is staged. In a circle of owners, one reference is therefore lost.
+    fn link_owners(
+        &self,
+        object: &mut Tree,
+        returning: &BTreeSet<&str>,
+        warnings: &mut Vec<String>,
+    ) -> Vec<Link> {
+        let Some(owners) = tree::at_mut(object, "metadata.ownerReferences").and_then(Tree::as_array_mut)
+        else {
+            return Vec::new();
+        };
+        let before = owners.len();
+        owners.retain(|owner| {
+            let uid = tree::str_at(owner, "uid");
+            self.keys.contains_key(uid) || !returning.contains(uid)
+        });
+        if owners.len() < before {
+            warnings.push("comes back without its owners that depend on it".to_owned());
         }
-        keys.into_iter().enumerate().map(|(at, key)| Link::Owner(at, key.clone())).collect()
+        let link = |(at, owner)| Some(Link::Owner(at, self.keys.get(tree::str_at(owner, "uid"))?.clone()));
+        owners.iter().enumerate().filter_map(link).collect()
     }
 }
 
-/// The generated selector of a Job contains its uid.
-fn renew_job(job: &mut Tree) {
-    if tree::bool_at(job, "spec.manualSelector") != Some(true) {
-        tree::remove(job, "spec.selector");
-        for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
-            forget(job, labels, &|name| name.rsplit('/').next() == Some("controller-uid"));
+/// The entries in their order, except that an owner comes before its first dependent.
+fn owners_first<'a>(entries: &[&'a Arc<Entry>]) -> Vec<&'a Entry> {
+    let mut open: BTreeMap<&str, &Entry> =
+        entries.iter().map(|entry| (&*entry.object.uid, &***entry)).collect();
+    let mut ordered = Vec::new();
+    for entry in entries {
+        let mut path = Vec::from_iter(open.remove(&*entry.object.uid));
+        while let Some(&last) = path.last() {
+            let mut owners = last.object.owners.iter().take_while(|_| path.len() < DEPTH_MAX);
+            match owners.find_map(|uid| open.remove(&**uid)) {
+                Some(owner) => path.push(owner),
+                None => ordered.extend(path.pop()),
+            }
         }
     }
+    ordered
 }

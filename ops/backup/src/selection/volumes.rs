@@ -5,14 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use api_objects::copies::{OPERATION, Place};
+use api_objects::copies::Place;
 use api_objects::directories::{self, Data, HOSTNAME, PROVISIONED_BY, ROOT, USED};
-use api_objects::volume_backups::{self, Status};
+use api_objects::volume_backups::Status;
 use command::failure::Failure;
 use json_tree::Value;
 use raft_store::{Entry, Key, Operation, Precondition, View};
+use restoration::shown;
 
-use super::{Effect, Plan, RestoredClaim, States, refused, shown};
+use super::{Effect, Plan, RestoredClaim, States, refused};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
@@ -36,25 +37,11 @@ pub(super) fn with_claims(mut keys: BTreeSet<Key>, states: States<'_>) -> BTreeS
     let set = keys.first().filter(|key| keys.len() == 1 && &*key.resource == "statefulsets.apps").cloned();
     let Some(key) = set else { return keys };
     let set = tree(states, states.then, &key).unwrap_or_default();
-    for template in set["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten() {
-        let prefix = format!("{}-{}-", text(&template["metadata"]["name"]), key.name);
-        let is_its = |claim: &&Key| {
-            claim.name.strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
-        };
-        let claims = states.then.list(CLAIMS, Some(&key.namespace), None).map(|entry| &entry.object.key);
-        keys.extend(claims.filter(is_its).filter(|claim| states.now.entry(claim).is_none()).cloned());
-    }
+    let claims = states.then.list(CLAIMS, Some(&key.namespace), None).map(|entry| &entry.object.key);
+    let is_gone =
+        |claim: &&Key| restoration::is_claim_of(&set, &claim.name) && states.now.entry(claim).is_none();
+    keys.extend(claims.filter(is_gone).cloned());
     keys
-}
-
-/// Whether this is the record of an operation on volumes. An earlier version of it would remove copies that are in use.
-pub(super) fn is_operation(key: &Key) -> bool {
-    (&*key.resource, &*key.namespace) == ("configmaps", "kube-system") && key.name.starts_with(OPERATION)
-}
-
-/// Whether this is the Secret that opens the backups of volumes.
-pub(super) fn is_password(key: &Key) -> bool {
-    (&*key.resource, &*key.namespace, &*key.name) == ("secrets", "kube-system", volume_backups::SECRET)
 }
 
 impl Plan {
@@ -148,9 +135,9 @@ impl Plan {
             }
             (ClaimRepair::Volume, _) => {
                 self.effects.insert(shown(&volume), present.map_or(Effect::Returns, |_| Effect::Changes));
-                self.write(&volume, present, earlier);
+                self.write(&volume, present, earlier.map(|entry| &entry.object));
             }
-            _ => self.write(&volume, present, present),
+            _ => self.write(&volume, present, present.map(|entry| &entry.object)),
         }
         Ok(())
     }

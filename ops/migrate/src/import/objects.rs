@@ -13,6 +13,7 @@ use command::failure::{Code, Failure, Step};
 use json_tree::{Value, json};
 use raft_store::backup::Frozen;
 use raft_store::{Entry, Key, Object, Revision};
+use restoration::{Decision, State, Warning};
 
 use super::findings::{Finding, Findings, Level};
 use super::inspection;
@@ -93,6 +94,32 @@ impl Objects {
         }
     }
 
+    /// Applies the rules for objects that come back. They need the whole source.
+    pub(super) fn adapt(&mut self) -> Result<(), Failure> {
+        let changed =
+            self.changed.iter().map(|object| Arc::new(Entry::new(object.clone(), Revision(1), Revision(1))));
+        let last = Revision(self.revisions.iter().copied().fold(1, u64::max));
+        let whole = Frozen::of(last, self.entries.iter().cloned().chain(changed).collect());
+        let open = |object: &Object| self.converter.tree(object).ok();
+        let plan = restoration::imported(State { view: whole.view(), open: &open });
+        for Warning { key, text } in &plan.warnings {
+            let is_lost = plan.decisions.get(key) == Some(&Decision::Delete);
+            let (level, topic) = (if is_lost { Level::Loss } else { Level::Note }, "objects");
+            self.findings.add(level, topic, &format!("Each of these {text}."), Some(&inspection::name(key)));
+        }
+        self.entries.retain(|entry| !plan.decisions.contains_key(&entry.object.key));
+        self.changed.retain(|object| !plan.decisions.contains_key(&object.key));
+        for (key, decision) in plan.decisions {
+            if let Decision::Write(Some(tree)) = decision {
+                let object = self.converter.adopt(tree).and_then(|decoded| self.converter.object(&decoded));
+                self.changed.push(object.step(&format!("cannot adapt {}", inspection::name(&key)))?);
+            } else if let Some(count) = self.counts.get_mut(&*key.resource) {
+                *count -= 1;
+            }
+        }
+        Ok(())
+    }
+
     /// Adds the objects that Kontiki needs. Returns the state, its settings and the findings.
     pub(super) fn finish(
         mut self,
@@ -146,10 +173,7 @@ impl Objects {
             let text = format!("Kontiki does not know the field {field} of {}.", key.resource);
             self.findings.add(Level::Loss, "fields", &text, Some(&inspection::name(&key)));
         }
-        let is_token =
-            &*key.resource == "secrets" && decoded.tree["type"] == "kubernetes.io/service-account-token";
-        let data = decoded.tree.get_mut("data").and_then(Value::as_object_mut);
-        if is_token && !self.keeps_keys && data.and_then(|data| data.remove("token")).is_some() {
+        if !self.keeps_keys && restoration::forget_token(&key, &mut decoded.tree) {
             let text = "These Secrets get new tokens, because the old ones are invalid without --pki.";
             self.findings.add(Level::Action, "keys", text, Some(&inspection::name(&key)));
             revisions = None;

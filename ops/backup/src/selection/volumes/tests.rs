@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
+use access::seal::{Keyring, SystemRandom};
+use api_objects::copies::OPERATION;
 use api_objects::directories::{KEPT, PROVISIONER};
+use api_objects::volume_backups;
 use json_tree::json;
 use raft_store::{Object, Revision};
 
@@ -60,20 +63,15 @@ fn shop(with_data: bool) -> Selection {
 
 fn plan(selection: &Selection, then: &[Stored], now: &[Stored]) -> Result<Plan, Failure> {
     let (now, then) = (view(now), view(then));
-    selection.plan(States {
-        now: &now,
-        then: &then,
-        open: &|object| serde_json::from_slice(&object.bytes).ok(),
-    })
+    let states =
+        States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes).ok() };
+    selection.plan(states, &Arc::new(Keyring::generate(&mut SystemRandom)))
 }
 
 /// Checks whether the volume is written, and a part of the warnings or of the refusal.
 #[track_caller]
 fn check(was: &Stored, now: &[Stored], is_written: bool, part: &str) {
-    let (now, then) = (view(now), view(&[namespace("1"), claim("a", "pvc-a"), was.clone()]));
-    let states =
-        States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes).ok() };
-    let (written, said) = match shop(false).plan(states) {
+    let (written, said) = match plan(&shop(false), &[namespace("1"), claim("a", "pvc-a"), was.clone()], now) {
         Ok(plan) => {
             (plan.transaction.operations.iter().any(|one| *one.key() == was.0), plan.warnings.concat())
         }
@@ -121,7 +119,7 @@ fn the_output_says_what_became_of_the_volume_of_a_driver() {
 
 #[test]
 fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
-    let set = json!({"spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
+    let set = json!({"metadata": {"name": "db"}, "spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
     let set = (Key::new("statefulsets.apps", "shop", "db"), set);
     let [gone, present, other] =
         ["data-db-0", "data-db-1", "data-db-other"].map(|name| (Key::new(CLAIMS, "shop", name), json!({})));
@@ -129,27 +127,6 @@ fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
     let states =
         States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes).ok() };
     assert_eq!(with_claims([set.0.clone()].into(), states), [set.0, gone.0].into());
-}
-
-/// With its earlier policy, the controller deleted the claims of the pods that the set had gained since then.
-#[test]
-fn a_stateful_set_stays_if_it_would_lose_retained_claims() {
-    let restore = |replicas: u8| {
-        let set = |replicas: u8, policy: &str| {
-            let spec = json!({
-                "replicas": replicas, "volumeClaimTemplates": [{}],
-                "persistentVolumeClaimRetentionPolicy": {"whenScaled": policy},
-            });
-            view(&[namespace("1"), (Key::new("statefulsets.apps", "shop", "db"), json!({"spec": spec}))])
-        };
-        let (now, then) = (set(replicas, "Retain"), set(1, "Delete"));
-        let states =
-            States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes).ok() };
-        let plan = shop(false).plan(states).expect("a plan");
-        (plan.effects["statefulsets.apps/db"], plan.transaction.operations.len(), plan.warnings.len())
-    };
-    assert_eq!(restore(3), (Effect::Stays, 0, 1));
-    assert_eq!(restore(1), (Effect::Changes, 1, 1));
 }
 
 #[test]

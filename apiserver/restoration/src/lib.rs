@@ -1,0 +1,304 @@
+//! The rules by which restore, undelete, revert and import bring objects back. They compare an earlier state with the present
+//! one, and return what to write and what the user must know. They write nothing themselves.
+//! docs/decisions/0015-bringing-objects-back.md has the reasons.
+//!
+//! | Module | Decides |
+//! |---|---|
+//! | `selection`, `records` | which objects are written, deleted, left out, or left to their controllers |
+//! | `versions` | the version and the fields of a custom resource |
+//! | `owners` | the references to owners, and what becomes of the dependents of an object that goes |
+//! | `lives` | what an existing object keeps, and what a returning one forgets |
+//! | `credentials`, `permissions` | that revoked tokens stay invalid, and which permissions are announced |
+//! | `addresses` | the addresses and node ports of a Service |
+//! | `runs` | what happens to Jobs, CronJobs and pods |
+//! | `claims` | the policies that delete the data of volumes |
+//! | `dependencies`, `rollouts` | what is left to do until the application runs |
+//! | `clusters` | the same for a whole cluster, which has no present state |
+
+mod addresses;
+mod claims;
+mod clusters;
+mod credentials;
+mod dependencies;
+mod lives;
+mod owners;
+mod permissions;
+mod records;
+mod rollouts;
+mod runs;
+mod selection;
+mod state;
+#[cfg(test)]
+mod tests;
+mod versions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use jiff::Timestamp;
+use json_tree::Value;
+use mvcc::Key;
+
+pub use claims::is_claim_of;
+pub use clusters::{imported, revived};
+pub use credentials::forget_token;
+pub use dependencies::missing_class;
+pub use lives::{begin_life, continued};
+pub use records::is_of_servers;
+pub use selection::is_recreated;
+pub use state::{State, shown};
+
+/// The command that brings objects back. It determines how they are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Way {
+    /// Writes to the store, without admission. Objects keep their uids unless a rule says otherwise.
+    Restore,
+    /// Creates new objects through the API.
+    Undelete,
+    /// Updates one object through the API.
+    Revert,
+    /// Fills the store of a new cluster.
+    Import,
+}
+
+/// The objects to bring back, and the cluster that they come into.
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    /// The command.
+    pub way: Way,
+    /// The present cluster.
+    pub now: State<'a>,
+    /// The earlier state. Only for a restore it has more than the objects of `keys`.
+    pub then: State<'a>,
+    /// The objects that become as they were. One that the earlier state lacks is deleted.
+    pub keys: &'a BTreeSet<Key>,
+    /// The object that the user has named. If it cannot come back, the request is refused.
+    pub named: Option<&'a Key>,
+    /// Whether this is a namespace as it was right before its deletion, so that no permission was removed afterwards.
+    pub is_last_state: bool,
+    /// The present time.
+    pub time: Timestamp,
+    /// The first and the last node port.
+    pub node_ports: (u16, u16),
+    /// Returns a uid that was never used.
+    pub new_uid: &'a dyn Fn() -> String,
+    /// Whether the user may list a resource in a namespace. Warnings name no other objects.
+    pub may_list: &'a dyn Fn(&str, &str) -> bool,
+}
+
+/// What happens to the objects. One without a decision is neither written nor reported.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// The decisions. They can concern dependents that were not selected.
+    pub decisions: BTreeMap<Key, Decision>,
+    /// What the user must know.
+    pub warnings: Vec<Warning>,
+    /// The owners outside the plan that must keep their uids until it is written.
+    pub owners: BTreeSet<Key>,
+}
+
+/// What happens to one object.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Decision {
+    /// The object is written with this content; without one, exactly as it was.
+    Write(Option<Value>),
+    /// The object is deleted.
+    Delete,
+    /// The garbage collector deletes the object, because its owners go.
+    Collect,
+    /// The object differs from its earlier version, and stays as it is.
+    Keep,
+}
+
+/// A sentence about an object. It is shown after `RESOURCE/NAME`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Warning {
+    /// The subject of the sentence.
+    pub key: Key,
+    /// The rest of the sentence, with the next step if there is one.
+    pub text: String,
+}
+
+/// Why nothing is brought back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// The object and its obstacle.
+    pub what: String,
+    /// The next step.
+    pub fix: String,
+}
+
+/// Applies all rules.
+///
+/// # Errors
+/// The named object cannot come back, or an object needs something that the user must decide about.
+pub fn plan(request: Request<'_>) -> Result<Plan, Refusal> {
+    let mut planner = Planner::new(request);
+    planner.select()?;
+    planner.choose_uids();
+    for key in planner.written() {
+        planner.adapt(&key)?;
+    }
+    planner.follow_dependents();
+    planner.announce();
+    Ok(planner.finish())
+}
+
+/// The state of a plan in the making. Each module adds its rules as methods.
+struct Planner<'a> {
+    request: Request<'a>,
+    plan: Plan,
+    /// Whether the objects must be confined to a copy of a cluster.
+    is_copy: bool,
+    /// The uids that differ from those of the earlier state.
+    uids: BTreeMap<Key, String>,
+    /// Warnings that hold only if their object is written in the end.
+    remarks: BTreeMap<Key, Vec<String>>,
+    definitions: versions::Definitions,
+    owner_kinds: owners::OwnerKinds,
+    /// The addresses and node ports that the plan has assigned.
+    assigned: BTreeSet<String>,
+}
+
+/// An object that is being adapted to the present cluster.
+struct Draft<'k> {
+    key: &'k Key,
+    object: Value,
+    present: Option<Value>,
+    /// Whether it is an update of the present object, and not a new one.
+    is_continued: bool,
+}
+
+/// Why an object cannot come back, and the next step.
+struct Obstacle {
+    why: String,
+    fix: String,
+}
+
+impl<'a> Planner<'a> {
+    fn new(request: Request<'a>) -> Self {
+        Self {
+            request,
+            plan: Plan::default(),
+            is_copy: records::needs_confinement(request),
+            uids: BTreeMap::new(),
+            remarks: BTreeMap::new(),
+            definitions: versions::Definitions::default(),
+            owner_kinds: owners::OwnerKinds::default(),
+            assigned: BTreeSet::new(),
+        }
+    }
+
+    fn adapt(&mut self, key: &Key) -> Result<(), Refusal> {
+        let Some(earlier) = self.after(key) else { return Ok(()) };
+        let mut draft = self.draft(key, &earlier);
+        self.confine(&mut draft);
+        self.keep_owners(&mut draft, &earlier);
+        self.keep_revoked(&mut draft, &earlier);
+        self.assign_addresses(&mut draft, &earlier)?;
+        self.limit_runs(&mut draft, &earlier);
+        self.spare_claims(&draft, &earlier);
+        self.keep_default_class(&mut draft);
+        self.check_definition(&mut draft)?;
+        if self.request.way == Way::Restore && !lives::count_generation(&mut draft) {
+            self.plan.decisions.remove(key);
+            return Ok(());
+        }
+        let is_as_it_was = self.plan.decisions[key] == Decision::Write(None) && draft.object == earlier;
+        self.plan.decisions.insert(key.clone(), Decision::Write((!is_as_it_was).then_some(draft.object)));
+        Ok(())
+    }
+
+    /// Adds the warnings that depend on all decisions.
+    fn announce(&mut self) {
+        for key in Vec::from_iter(self.plan.decisions.keys().cloned()) {
+            self.announce_permissions(&key);
+            self.announce_lost_claims(&key);
+            self.announce_releases(&key);
+            self.announce_dependencies(&key);
+            self.announce_readers(&key);
+        }
+        for key in self.request.keys {
+            self.announce_rollout(key);
+        }
+    }
+
+    fn finish(mut self) -> Plan {
+        for (key, texts) in std::mem::take(&mut self.remarks) {
+            if self.is_written(&key) {
+                texts.into_iter().for_each(|text| self.warn(&key, text));
+            }
+        }
+        self.plan.warnings.sort_by(|one, other| one.key.cmp(&other.key));
+        self.plan
+    }
+
+    fn warn(&mut self, key: &Key, text: impl Into<String>) {
+        self.plan.warnings.push(Warning { key: key.clone(), text: text.into() });
+    }
+
+    fn remark(&mut self, key: &Key, text: impl Into<String>) {
+        self.remarks.entry(key.clone()).or_default().push(text.into());
+    }
+
+    fn is_named(&self, key: &Key) -> bool {
+        self.request.named == Some(key)
+    }
+
+    fn is_written(&self, key: &Key) -> bool {
+        matches!(self.plan.decisions.get(key), Some(Decision::Write(_)))
+    }
+
+    fn written(&self) -> Vec<Key> {
+        self.plan.decisions.keys().filter(|key| self.is_written(key)).cloned().collect()
+    }
+
+    /// The object as it is once the plan is written.
+    fn after(&self, key: &Key) -> Option<Value> {
+        match self.plan.decisions.get(key) {
+            Some(Decision::Write(object)) => object.clone().or_else(|| self.request.then.get(key)),
+            Some(Decision::Delete | Decision::Collect) => None,
+            Some(Decision::Keep) | None => self.request.now.get(key),
+        }
+    }
+
+    /// The uid that the object has once the plan is written. An undeleted object counts with its earlier one.
+    fn uid_after(&self, key: &Key) -> Option<&str> {
+        match self.plan.decisions.get(key) {
+            Some(Decision::Write(_)) if self.request.way != Way::Revert => {
+                self.uids.get(key).map(String::as_str).or_else(|| self.request.then.uid(key))
+            }
+            Some(Decision::Delete | Decision::Collect) => None,
+            _ => self.request.now.uid(key),
+        }
+    }
+
+    /// Whether the present object is deleted, or replaced by one with another uid.
+    fn goes(&self, key: &Key) -> bool {
+        self.request.now.uid(key).is_some_and(|uid| self.uid_after(key) != Some(uid))
+    }
+
+    /// The step that brings back an object that was not selected.
+    fn retrieval(&self, key: &Key) -> String {
+        let (Request { way, then, .. }, arguments) = (self.request, state::arguments(key));
+        match way {
+            Way::Restore if then.has(key) && !self.request.keys.contains(key) => {
+                format!("restore it with: kontiki restore {arguments} --at rev:{}", then.view.revision())
+            }
+            Way::Restore | Way::Import => "create it".to_owned(),
+            Way::Undelete | Way::Revert => format!("create it, or run: kontiki undelete {arguments}"),
+        }
+    }
+}
+
+impl Obstacle {
+    fn new(why: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { why: why.into(), fix: fix.into() }
+    }
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {}", shown(&self.key), self.text)
+    }
+}

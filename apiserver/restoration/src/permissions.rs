@@ -1,0 +1,137 @@
+//! Announces the permissions that come back and the restrictions that go. They are desired state like any other, but their removal
+//! may have been a revocation.
+
+use api_objects::tree::{list_at, same_at, str_at, strings_at};
+use json_tree::Value;
+use mvcc::Key;
+
+use crate::state::NAMESPACES;
+use crate::{Decision, Planner};
+
+const BINDINGS: [&str; 2] =
+    ["rolebindings.rbac.authorization.k8s.io", "clusterrolebindings.rbac.authorization.k8s.io"];
+const ROLES: [&str; 2] = ["roles.rbac.authorization.k8s.io", "clusterroles.rbac.authorization.k8s.io"];
+const POLICIES: &str = "networkpolicies.networking.k8s.io";
+/// The resources whose objects restrict something, with what that is.
+const RESTRICTIONS: [(&str, &str); 8] = [
+    (POLICIES, "traffic"),
+    ("resourcequotas", "the use of resources"),
+    ("limitranges", "the use of resources"),
+    ("poddisruptionbudgets.policy", "evictions"),
+    ("validatingadmissionpolicies.admissionregistration.k8s.io", "writes"),
+    ("validatingadmissionpolicybindings.admissionregistration.k8s.io", "writes"),
+    ("validatingwebhookconfigurations.admissionregistration.k8s.io", "writes"),
+    ("mutatingwebhookconfigurations.admissionregistration.k8s.io", "writes"),
+];
+const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+/// The number of subjects or permissions that a warning names.
+const NAMED_MAX: usize = 3;
+/// Comparing rules takes the product of their numbers. Beyond this, a rule must be equal to a present one.
+const COMPARISONS_MAX: usize = 10_000;
+
+impl Planner<'_> {
+    pub(crate) fn announce_permissions(&mut self, key: &Key) {
+        if self.request.is_last_state
+            || self.plan.decisions[key] == Decision::Keep
+            || !concerns(&key.resource)
+        {
+            return;
+        }
+        if let Some(text) =
+            loosening(&key.resource, self.after(key).as_ref(), self.request.now.get(key).as_ref())
+        {
+            self.warn(key, text);
+        }
+    }
+}
+
+/// Whether [`loosening`] says anything about a resource.
+pub(crate) fn concerns(resource: &str) -> bool {
+    BINDINGS.contains(&resource)
+        || ROLES.contains(&resource)
+        || resource == NAMESPACES
+        || RESTRICTIONS.iter().any(|(name, _)| *name == resource)
+}
+
+/// What the restored version of an object may allow that the later one does not.
+pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<&Value>) -> Option<String> {
+    const CHECK: &str = "remove that again if it was revoked";
+    if BINDINGS.contains(&resource) {
+        let (restored, role) = (restored?, &restored?["roleRef"]);
+        let kept =
+            later.filter(|later| later["roleRef"] == *role).map_or(&[][..], |it| list_at(it, "subjects"));
+        let gained = list_at(restored, "subjects").iter().filter(|subject| !kept.contains(subject));
+        let names = listed(gained.map(|one| format!("{} {}", str_at(one, "kind"), str_at(one, "name"))))?;
+        return Some(format!(
+            "grants the {} {} to {names} again; {CHECK}",
+            str_at(role, "kind"),
+            str_at(role, "name")
+        ));
+    }
+    if ROLES.contains(&resource) {
+        let (rules, kept) =
+            (list_at(restored?, "rules"), later.map_or(&[][..], |later| list_at(later, "rules")));
+        let is_small = rules.len() * kept.len() <= COMPARISONS_MAX;
+        let is_kept = |(at, rule): &(usize, &Value)| {
+            kept.get(*at) == Some(rule) || (is_small && kept.iter().any(|other| includes(other, rule)))
+        };
+        let gained = rules.iter().enumerate().filter(|rule| !is_kept(rule)).map(|(_, rule)| described(rule));
+        return Some(format!("grants {} again; {CHECK}", listed(gained)?));
+    }
+    if resource == NAMESPACES {
+        let level = |namespace: &Value| namespace["metadata"]["labels"][ENFORCE].as_str().map(str::to_owned);
+        let (restored, later) = (level(restored?), level(later?)?);
+        let is_as_strict = restored.is_some_and(|level| level == later || level == "restricted");
+        return (!is_as_strict && later != "privileged").then(|| {
+            format!(
+                "no longer restricts pods to the level {later}; set the label {ENFORCE} again to keep that"
+            )
+        });
+    }
+    let (_, what) = RESTRICTIONS.iter().find(|(name, _)| *name == resource)?;
+    match (restored, later) {
+        (None, Some(_)) => {
+            Some(format!("goes, and no longer restricts {what}; create it again to keep that"))
+        }
+        (Some(restored), Some(later))
+            if ["spec", "webhooks"].iter().any(|path| !same_at(restored, later, path)) =>
+        {
+            Some(format!("restricts {what} as it did then, which may allow more; check that"))
+        }
+        // Policies add up, so one that returns can open a connection.
+        (Some(policy), None) if resource == POLICIES => {
+            let allows = ["spec.ingress", "spec.egress"].iter().any(|path| !list_at(policy, path).is_empty());
+            allows
+                .then(|| format!("allows its traffic again, also where other policies restrict it; {CHECK}"))
+        }
+        _ => None,
+    }
+}
+
+/// Whether a rule allows all that another one does.
+fn includes(rule: &Value, other: &Value) -> bool {
+    let covers = |path: &str| {
+        let own = std::collections::BTreeSet::from_iter(strings_at(rule, path));
+        own.contains("*") || strings_at(other, path).iter().all(|word| own.contains(word))
+    };
+    let has_names = |rule: &Value| !list_at(rule, "resourceNames").is_empty();
+    let names = std::collections::BTreeSet::from_iter(strings_at(rule, "resourceNames"));
+    ["verbs", "apiGroups", "resources", "nonResourceURLs"].into_iter().all(covers)
+        && (!has_names(rule)
+            || has_names(other) && strings_at(other, "resourceNames").iter().all(|name| names.contains(name)))
+}
+
+fn described(rule: &Value) -> String {
+    let targets = [strings_at(rule, "resources"), strings_at(rule, "nonResourceURLs")].concat();
+    format!("{} on {}", strings_at(rule, "verbs").join(","), targets.join(","))
+}
+
+/// The first names, and the number of the others. `None` if there are none.
+pub(crate) fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
+    let first = Vec::from_iter(names.by_ref().take(NAMED_MAX)).join(", ");
+    match names.count() {
+        _ if first.is_empty() => None,
+        0 => Some(first),
+        more => Some(format!("{first} and {more} more")),
+    }
+}

@@ -1,0 +1,156 @@
+//! The rules, one table at a time. An object is written as `RESOURCE/NAME UID`, and lives in the namespace `shop` unless it has no
+//! namespace. A plan is shown as in a report: `+` returns, `~` changes, `-` is deleted, `x` is collected, `=` stays, `!` warns.
+
+mod definitions;
+mod identities;
+mod workloads;
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use api_objects::tree::{entries_at, list_at, str_at};
+use json_tree::json;
+use mvcc::{Entry, Object, Revision, View};
+
+use super::*;
+
+type Stored = (Key, Value);
+
+const NOW: &str = "2026-01-01T12:00:00Z";
+
+fn key(name: &str) -> Key {
+    let (short, name) = name.split_once('/').expect("RESOURCE/NAME");
+    let known = kinds::all().iter().map(|strategy| strategy.resource()).find(|known| known.plural == short);
+    match known {
+        Some(known) => Key::new(&*known.stored_as, if known.namespaced { "shop" } else { "" }, name),
+        None => Key::new(format!("{short}.example.com"), "shop", name),
+    }
+}
+
+fn object(head: &str, mut tree: Value) -> Stored {
+    let (name, uid) = head.split_once(' ').expect("RESOURCE/NAME UID");
+    let key = key(name);
+    for (field, value) in [("name", &*key.name), ("namespace", &*key.namespace), ("uid", uid)] {
+        tree["metadata"][field] = value.into();
+    }
+    (key, tree)
+}
+
+fn plain(head: &str) -> Stored {
+    object(head, json!({}))
+}
+
+/// Gives an object a controller, which is written as `API-VERSION KIND NAME UID`.
+fn owned((key, mut tree): Stored, owner: &str) -> Stored {
+    let [version, kind, name, uid] = Vec::from_iter(owner.split(' ')).try_into().expect("four words");
+    tree["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": version, "kind": kind, "name": name, "uid": uid, "controller": true}]);
+    (key, tree)
+}
+
+fn moved((key, tree): Stored, namespace: &str) -> Stored {
+    (Key::new(key.resource, namespace, key.name), tree)
+}
+
+fn view(objects: &[Stored]) -> View {
+    let entry = |(key, tree): &Stored| {
+        let owners = list_at(tree, "metadata.ownerReferences").iter();
+        let labels = entries_at(tree, "metadata.labels").into_iter();
+        let ports = list_at(tree, "spec.ports").iter().filter_map(|port| port["nodePort"].as_i64());
+        let object = Object {
+            key: key.clone(),
+            uid: str_at(tree, "metadata.uid").into(),
+            version: str_at(tree, "apiVersion").into(),
+            sealing: None,
+            labels: labels.map(|(name, value)| (name.into(), value.into())).collect(),
+            attributes: ports.map(|port| (format!("held.port.{port}").into(), "1".into())).collect(),
+            owners: owners.map(|owner| str_at(owner, "uid").into()).collect(),
+            metadata: 0..0,
+            revision_at: 0,
+            bytes: tree.to_string().into(),
+        };
+        (key.clone(), Some(Arc::new(Entry::new(object, Revision(1), Revision(1)))))
+    };
+    View::default().rewritten(Revision(7), &objects.iter().map(entry).collect())
+}
+
+fn open(object: &Object) -> Option<Value> {
+    json_tree::parse(&object.bytes).ok()
+}
+
+struct Outcome {
+    /// The plan, or the refusal.
+    text: String,
+    written: BTreeMap<Key, Value>,
+}
+
+/// Brings back one object, or with `*` all objects that have a namespace.
+fn run(way: Way, selection: &str, then: &[Stored], now: &[Stored]) -> Outcome {
+    let (named, count) = ((selection != "*").then(|| key(selection)), Cell::new(0));
+    let all = then.iter().chain(now.iter().filter(|_| way == Way::Restore)).map(|(key, _)| key.clone());
+    let is_selected =
+        |key: &Key| named.as_ref().map_or(!["", "other"].contains(&&*key.namespace), |it| it == key);
+    let (keys, then, now) = (all.filter(is_selected).collect(), view(then), view(now));
+    let planned = plan(Request {
+        way,
+        now: State { view: &now, open: &open },
+        then: State { view: &then, open: &open },
+        keys: &keys,
+        named: named.as_ref(),
+        is_last_state: false,
+        time: NOW.parse().expect("a time"),
+        node_ports: (30_000, 30_100),
+        new_uid: &|| format!("new-{}", count.replace(count.get() + 1)),
+        may_list: &|_, namespace| way == Way::Restore || namespace == "shop",
+    });
+    match planned {
+        Ok(plan) => Outcome::of(plan, &then, &now),
+        Err(Refusal { what, fix }) => {
+            Outcome { text: format!("refused: {what}; {fix}"), written: BTreeMap::new() }
+        }
+    }
+}
+
+impl Outcome {
+    fn of(plan: Plan, then: &View, now: &View) -> Self {
+        let short =
+            |key: &Key| format!("{}/{}", key.resource.split('.').next().unwrap_or_default(), key.name);
+        let (mut lines, mut written) = (Vec::new(), BTreeMap::new());
+        for (key, decision) in plan.decisions {
+            let sign = match decision {
+                Decision::Write(object) => {
+                    written.insert(key.clone(), object.or_else(|| open(&then.entry(&key)?.object)).unwrap());
+                    if now.entry(&key).is_some() { '~' } else { '+' }
+                }
+                Decision::Delete => '-',
+                Decision::Collect => 'x',
+                Decision::Keep => '=',
+            };
+            lines.push(format!("{sign} {}", short(&key)));
+        }
+        lines.extend(
+            plan.warnings.iter().map(|warning| format!("! {} {}", short(&warning.key), warning.text)),
+        );
+        Self { text: lines.join("\n"), written }
+    }
+
+    /// Checks all lines of the plan. Each is given by its beginning, and `…` separates further parts of it.
+    #[track_caller]
+    fn is(self, expected: &[&str]) -> Self {
+        let fits = |(line, pattern): (&str, &&str)| {
+            let mut parts = pattern.split('…');
+            parts.next().is_some_and(|first| line.starts_with(first)) && parts.all(|part| line.contains(part))
+        };
+        let is_equal =
+            self.text.lines().count() == expected.len() && self.text.lines().zip(expected).all(fits);
+        assert!(is_equal, "expected {expected:#?}, found:\n{}", self.text);
+        self
+    }
+
+    #[track_caller]
+    fn has(self, name: &str, path: &str, expected: Value) -> Self {
+        let object = &self.written[&key(name)];
+        assert_eq!(object.pointer(path).unwrap_or(&Value::Null), &expected, "{object}");
+        self
+    }
+}

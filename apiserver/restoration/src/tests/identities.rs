@@ -1,0 +1,157 @@
+//! Tokens, permissions, and records.
+
+use super::*;
+
+fn token(uid: &str, account: &str, token: &str) -> Stored {
+    let annotations =
+        json!({"kubernetes.io/service-account.name": "robot", "kubernetes.io/service-account.uid": account});
+    let tree = json!({"type": "kubernetes.io/service-account-token", "metadata": {"annotations": annotations}, "data": {"token": token}});
+    object(&format!("secrets/robot {uid}"), tree)
+}
+
+fn system(head: &str, tree: Value) -> Stored {
+    moved(object(head, tree), "kube-system")
+}
+
+#[test]
+fn the_token_of_a_secret_stays_revoked() {
+    let (account, name) = (plain("serviceaccounts/robot a"), "secrets/robot");
+    let then = [account.clone(), token("s", "a", "leaked")];
+    for way in [Way::Restore, Way::Undelete] {
+        let outcome = run(way, name, &then, std::slice::from_ref(&account))
+            .is(&["+ secrets/robot", "! secrets/robot gets a new token"]);
+        let outcome = outcome.has(name, "/data", Value::Null);
+        assert!(outcome.written[&key(name)]["metadata"]["annotations"]["kontiki.local/token-id"].is_string());
+        run(way, name, &then, &[]).is(&["refused: …a token of serviceaccounts/robot, which is gone"]);
+    }
+    let (now, kept) = (
+        [plain("serviceaccounts/robot b"), token("t", "b", "fresh")],
+        "! secrets/robot keeps its present token",
+    );
+    run(Way::Restore, "*", &then, &now).is(&[kept]);
+    run(Way::Revert, name, &then, &now)
+        .is(&["~ secrets/robot", "! secrets/robot gets the content", kept])
+        .has(name, "/data/token", json!("fresh"));
+}
+
+#[test]
+fn what_a_token_can_be_bound_to_gets_a_new_uid() {
+    let namespace = [plain("namespaces/shop n")];
+    let then = [
+        plain("pods/p p"),
+        plain("secrets/s s"),
+        plain("serviceaccounts/a a"),
+        owned(plain("configmaps/c c"), "v1 ServiceAccount a a"),
+    ];
+    run(Way::Restore, "*", &then, &namespace)
+        .is(&[
+            "+ configmaps/c",
+            "+ pods/p",
+            "+ secrets/s",
+            "+ serviceaccounts/a",
+            "! serviceaccounts/a gets a new uid",
+        ])
+        .has("pods/p", "/metadata/uid", json!("new-0"))
+        .has("secrets/s", "/metadata/uid", json!("new-1"))
+        .has("serviceaccounts/a", "/metadata/uid", json!("new-2"))
+        .has("configmaps/c", "/metadata/uid", json!("c"))
+        .has("configmaps/c", "/metadata/ownerReferences/0/uid", json!("new-2"));
+    run(Way::Restore, "*", &then, &[]).has("secrets/s", "/metadata/uid", json!("s"));
+    run(Way::Restore, "nodes/n", &[plain("nodes/n n")], &[])
+        .is(&["+ nodes/n", "! nodes/n …may join again"])
+        .has("nodes/n", "/metadata/uid", json!("new-0"));
+}
+
+#[test]
+fn join_tokens_and_records_of_the_servers_do_not_go_back() {
+    let keys = |state| system("configmaps/kontiki-signing-keys k", json!({"data": {"state": state}}));
+    let then = [
+        keys("old"),
+        system("leases/kontiki-token-a l", json!({})),
+        system("secrets/bootstrap-token-a b", json!({"type": "bootstrap.kubernetes.io/token"})),
+    ];
+    run(Way::Restore, "*", &then, &[keys("new"), system("secrets/kontiki-invitation-b i", json!({}))]).is(&[
+        "= configmaps/kontiki-signing-keys",
+        "= secrets/kontiki-invitation-b",
+        "! leases/kontiki-token-a is left out",
+        "! secrets/bootstrap-token-a is left out…kontiki token create",
+    ]);
+    for way in [Way::Restore, Way::Undelete] {
+        run(way, "certificatesigningrequests/c", &[plain("certificatesigningrequests/c c")], &[])
+            .is(&["refused: "]);
+    }
+}
+
+#[test]
+fn permissions_that_return_and_restrictions_that_go_are_announced() {
+    let binding = |users: &[&str]| {
+        let subjects: Value = users.iter().map(|name| json!({"kind": "User", "name": name})).collect();
+        object("rolebindings/b b", json!({"roleRef": {"kind": "Role", "name": "r"}, "subjects": subjects}))
+    };
+    let role =
+        |verbs: &[&str]| object("roles/r r", json!({"rules": [{"verbs": verbs, "resources": ["secrets"]}]}));
+    let (wide, narrow) =
+        ([binding(&["ann", "bob"]), role(&["get", "delete"])], [binding(&["ann"]), role(&["get"])]);
+    let gains = [
+        "! rolebindings/b grants the Role r to User bob again",
+        "! roles/r grants get,delete on secrets again",
+    ];
+    run(Way::Restore, "*", &wide, &narrow).is(&["~ rolebindings/b", "~ roles/r", gains[0], gains[1]]);
+    run(Way::Restore, "*", &narrow, &wide).is(&["~ rolebindings/b", "~ roles/r"]);
+    run(Way::Revert, "rolebindings/b", &wide, &narrow).is(&["~ rolebindings/b", gains[0]]);
+    run(Way::Undelete, "roles/r", &wide, &[]).is(&["+ roles/r", gains[1]]);
+    run(Way::Restore, "*", &[], &[plain("networkpolicies/deny d")])
+        .is(&["- networkpolicies/deny", "! networkpolicies/deny …no longer restricts traffic"]);
+    let guarded = object(
+        "namespaces/shop n",
+        json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}}),
+    );
+    run(Way::Revert, "namespaces/shop", &[plain("namespaces/shop n")], &[guarded])
+        .is(&["~ namespaces/shop", "! namespaces/shop no longer restricts pods"]);
+}
+
+#[test]
+fn evidence_stays() {
+    let event = |name: &str, count: u8| object(&format!("events/{name} {name}"), json!({"count": count}));
+    let (then, now) = (
+        [event("expired", 1), event("repeated", 1)],
+        [event("repeated", 2), event("outage", 1), plain("leases/l l")],
+    );
+    run(Way::Restore, "*", &then, &now).is(&["= leases/l"]);
+    run(Way::Restore, "events/expired", &then, &now).is(&["+ events/expired"]);
+    let record = object(
+        "secrets/v3 s",
+        json!({"metadata": {"labels": {"owner": "helm", "name": "web", "version": "3"}}}),
+    );
+    run(Way::Restore, "*", &[], &[record])
+        .is(&["- secrets/v3", "! secrets/v3 …Helm forgets revision 3 of the release web"]);
+}
+
+#[test]
+fn a_copy_stays_confined() {
+    let settings = |of: &str| system("configmaps/kontiki-settings s", json!({"data": {"copy-of": of}}));
+    run(Way::Restore, "*", &[settings(""), plain("cronjobs/c c")], &[settings("original")]).is(&[
+        "= configmaps/kontiki-settings",
+        "+ cronjobs/c",
+        "! cronjobs/c is suspended",
+    ]);
+}
+
+#[test]
+fn a_restored_cluster_says_what_is_valid_again() {
+    let finished = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
+    let then = view(&[
+        plain("jobs/j j"),
+        token("s", "a", "leaked"),
+        plain("secrets/other o"),
+        plain("serviceaccounts/gone g"),
+    ]);
+    let later = view(&[object("jobs/j j", finished), plain("networkpolicies/deny d")]);
+    let warnings = revived(State { view: &then, open: &open }, State { view: &later, open: &open });
+    Outcome::of(Plan { warnings, ..Plan::default() }, &then, &later).is(&[
+        "! jobs/j in shop runs again",
+        "! networkpolicies/deny in shop goes",
+        "! secrets/robot in shop …valid again",
+        "! serviceaccounts/gone in shop …valid again",
+    ]);
+}
