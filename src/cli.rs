@@ -35,7 +35,9 @@ mod log;
 mod member;
 mod monitoring;
 mod node;
+mod notify;
 mod recover;
+mod rehearsal;
 mod restore;
 mod revert;
 mod rotate;
@@ -105,6 +107,11 @@ enum Verb {
     Recover(recover::Recover),
     /// Show whether the cluster is healthy, and what to do if it is not.
     Status(status::Status),
+    /// Test the receivers to which the cluster sends its findings.
+    Notify {
+        #[command(subcommand)]
+        verb: notify::Notify,
+    },
     /// Create, schedule and verify backups of a running cluster.
     Backup(backup::Backup),
     /// Restore an object, a namespace or a lost cluster to a time or a revision.
@@ -219,6 +226,7 @@ impl Cli {
             Verb::Member { verb } => verb.run(),
             Verb::Recover(recover) => recover.run(),
             Verb::Status(status) => status.run(),
+            Verb::Notify { verb } => verb.run(),
             Verb::Backup(backup) => backup.run(&progress),
             Verb::Restore(restore) => restore.run(&progress),
             Verb::Volume { verb } => verb.run(&progress),

@@ -1,6 +1,7 @@
 //! The settings of a cluster that can change while it runs. They are the data of one ConfigMap, which every server follows.
 
 mod pod_security;
+pub mod receivers;
 mod required_quotas;
 mod tokens;
 
@@ -23,14 +24,16 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 25] = [
+pub const DEFAULTS: [(&str, &str); 28] = [
     ("acme", ""),
     ("api-audiences", ""),
     ("bind-node-names", "false"),
+    ("copy-of", ""),
     directories::SETTING,
     ("encrypt-resources", ""),
     ("extend-token-expiration", "true"),
     ("feature-gates", ""),
+    (receivers::HEARTBEAT, ""),
     ("history-age", "7d"),
     ("history-size", "1Gi"),
     ("ingress-annotations", "warn"),
@@ -40,6 +43,7 @@ pub const DEFAULTS: [(&str, &str); 25] = [
     ("ingress-trusted-proxies", ""),
     ("k3s-classes", "false"),
     ("memory-limit", "8Gi"),
+    (receivers::NOTIFY, ""),
     ("pod-security", ""),
     ("required-quotas", ""),
     ("service-account-issuer", ""),
@@ -73,6 +77,8 @@ pub(crate) struct Settings {
     pub(crate) backs_up_volumes: bool,
     /// Whether the name of a node that is not Ready stays reserved for its host.
     pub(crate) binds_node_names: bool,
+    /// The cluster of which this one is a copy for a rehearsal; empty for any other cluster.
+    pub(crate) copy_of: String,
     /// The resources that are encrypted besides Secrets, by their names in the store.
     pub(crate) encrypted: BTreeSet<String>,
     /// Whether the tokens of pods are valid for a year, for clients that never read them again.
@@ -118,6 +124,7 @@ impl Settings {
             applies_annotations: false,
             backs_up_volumes: false,
             binds_node_names: false,
+            copy_of: String::new(),
             encrypted: BTreeSet::new(),
             extends_tokens: false,
             gates: kinds::Gates::default(),
@@ -148,6 +155,7 @@ impl Settings {
             "bind-node-names" => {
                 self.binds_node_names = value.parse().map_err(|_| "must be true or false")?
             }
+            "copy-of" => value.clone_into(&mut self.copy_of),
             // The node agents read it.
             "deleted-volumes-age" => {
                 directories::age(value).ok_or("must be 0, or a time such as 12h or 7d")?;
@@ -186,6 +194,7 @@ impl Settings {
                     .ok_or("must be a size of at least 1Mi")?;
                 self.memory_bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX);
             }
+            receivers::NOTIFY | receivers::HEARTBEAT => drop(receivers::Receiver::parse(name, value)?),
             "pod-security" => self.pod_security = PodSecurity::parse(value)?,
             "required-quotas" => self.required_quotas = required_quotas::parse(value)?,
             "service-account-issuer" => self.tokens.set_issuers(value)?,

@@ -1,0 +1,264 @@
+//! Sends new and resolved findings to the URL in the setting `notify-url`, and calls `heartbeat-url` while the cluster is healthy.
+//!
+//! The leader sends. Without a leader, the first of the servers that reach each other sends the critical findings.
+
+mod destination;
+mod forms;
+mod ledger;
+mod plan;
+pub mod trial;
+
+use std::time::Duration;
+
+use apiserver::SETTINGS_NAME;
+use apiserver::receivers::{Format, HEARTBEAT, NOTIFY, Receiver};
+use jiff::Timestamp;
+use netproxy::views::text;
+use raft_store::{Interest, Store, View};
+use runtime::Client;
+use tokio::time::Instant;
+
+use crate::config::cluster::ClusterSettings;
+use crate::status::{Finding, Health, Name, Reporter, Severity};
+use destination::Destination;
+use ledger::Ledger;
+use plan::{Alert, Id, Message, Round, Tracker};
+
+/// The time between two evaluations of the cluster.
+const EVERY: Duration = Duration::from_secs(15);
+/// A delivery is repeated after a time that doubles up to this.
+const PAUSE_MAX: Duration = Duration::from_mins(4);
+/// Alertmanager gets the lasting alerts again after this time.
+const REPEAT: Duration = Duration::from_mins(1);
+/// A server that has not heard from a leader for this long has none.
+const CONTACT: Duration = Duration::from_secs(5);
+/// Number of failures in a row that are a finding.
+const FAILURES_REPORTED: u32 = 2;
+/// The finding about the notifier itself. It cannot be delivered, and must not keep a heartbeat from being tried again.
+const OWN: Name = Name::NotificationsFailing;
+
+/// What the notifier of a server uses.
+#[derive(Clone)]
+pub struct Notifier {
+    /// It is read directly, because findings are also sent without a quorum.
+    store: Store,
+    connection: kube::Client,
+    client: Client,
+    reporter: Reporter,
+    cluster: ClusterSettings,
+}
+
+/// The receivers in the settings of the cluster.
+#[derive(Clone, Default, PartialEq)]
+struct Receivers {
+    notify: Option<Receiver>,
+    heartbeat: Option<Receiver>,
+    is_copy: bool,
+}
+
+/// The attempts to reach one receiver.
+#[derive(Default)]
+struct Attempts {
+    failures: u32,
+    reason: String,
+    /// When the last attempt began, and the last that succeeded.
+    last: Option<Instant>,
+    succeeded: Option<Instant>,
+}
+
+/// What a server remembers between its rounds.
+#[derive(Default)]
+struct Memory {
+    tracker: Tracker,
+    ledger: Ledger,
+    notifications: Attempts,
+    heartbeats: Attempts,
+}
+
+impl Receivers {
+    fn of(view: &View) -> Self {
+        let settings = ledger::stored(view, SETTINGS_NAME).map(|(data, _)| data).unwrap_or_default();
+        // The API has refused invalid values.
+        let [notify, heartbeat] =
+            [NOTIFY, HEARTBEAT].map(|name| Receiver::parse(name, text(&settings[name])).ok().flatten());
+        Self { notify, heartbeat, is_copy: !text(&settings["copy-of"]).trim().is_empty() }
+    }
+
+    fn are_used(&self) -> bool {
+        !self.is_copy && (self.notify.is_some() || self.heartbeat.is_some())
+    }
+}
+
+/// Whether a time has passed, as nearly as the rounds can keep it.
+fn has_passed(since: Option<Instant>, time: Duration) -> bool {
+    since.is_none_or(|since| since.elapsed() + EVERY / 2 >= time)
+}
+
+impl Attempts {
+    fn may_retry(&self) -> bool {
+        self.failures == 0 || has_passed(self.last, PAUSE_MAX.min(EVERY * (1 << (self.failures - 1).min(8))))
+    }
+
+    fn note(&mut self, setting: &str, began: Instant, outcome: Result<(), String>) {
+        self.last = Some(began);
+        match outcome {
+            Ok(()) => (self.failures, self.succeeded) = (0, Some(began)),
+            Err(reason) => {
+                tracing::warn!(setting, reason, "cannot reach a receiver, retrying");
+                (self.failures, self.reason) = (self.failures.saturating_add(1), reason);
+            }
+        }
+    }
+}
+
+impl Notifier {
+    /// The connection needs the permissions of the administrator.
+    pub fn new(store: Store, connection: kube::Client, reporter: Reporter, cluster: ClusterSettings) -> Self {
+        Self { store, client: Client::new(connection.clone()), connection, reporter, cluster }
+    }
+
+    /// Runs until it is dropped. A cluster without a receiver is never evaluated.
+    pub async fn run(self) {
+        let (began, mut memory, mut receivers) = (Instant::now(), Memory::default(), Receivers::default());
+        let (mut next, mut tried) = (began, None);
+        loop {
+            let view = self.store.view();
+            let watch = |name| self.store.watch(Interest::Object(ledger::key(name)), view.revision()).ok();
+            let watches = watch(SETTINGS_NAME).zip(watch(trial::NAME));
+            let present = Receivers::of(&view);
+            if present != receivers {
+                (receivers, next) = (present, Instant::now());
+                memory = Memory { ledger: memory.ledger, ..Memory::default() };
+                self.reporter.set_notification_failure(None);
+            }
+            if self.leads() {
+                self.answer_trial(&view, &receivers, &mut tried).await;
+            }
+            drop(view);
+            if receivers.are_used() && Instant::now() >= next {
+                next = Instant::now() + EVERY;
+                self.round(&receivers, &mut memory, began).await;
+            }
+            let changed = async {
+                let Some((mut settings, mut trial)) = watches else { return false };
+                tokio::select! { ended = settings.next() => ended.is_ok(), ended = trial.next() => ended.is_ok() }
+            };
+            tokio::select! {
+                // A watch ends when the server installs a snapshot or stops.
+                is_change = changed => if !is_change { tokio::time::sleep(Duration::from_secs(1)).await },
+                () = tokio::time::sleep_until(next), if receivers.are_used() => {}
+            }
+        }
+    }
+
+    fn leads(&self) -> bool {
+        self.store.term().is_some() && self.store.in_contact(CONTACT)
+    }
+
+    /// Whether this server speaks for those that have no leader.
+    fn deputizes(&self) -> bool {
+        let own = self.store.own_member().map(|member| member.id);
+        !self.store.in_contact(CONTACT) && self.reporter.reachable().first().copied() == own
+    }
+
+    async fn round(&self, receivers: &Receivers, memory: &mut Memory, began: Instant) {
+        let leads = self.leads();
+        if leads || self.deputizes() {
+            let now = began.elapsed();
+            let findings = self.reporter.findings(self.connection.clone(), EVERY / 3).await;
+            // Findings of a server that has lost the lead meanwhile may be about its own isolation.
+            let leads = leads && self.leads();
+            if let Some(receiver) = &receivers.notify {
+                self.notify(receiver, (&findings, now), leads, memory).await;
+            }
+            let is_well = memory.notifications.failures < FAILURES_REPORTED
+                && findings.iter().all(|finding| finding.health == Health::Healthy || finding.is(OWN));
+            if let Some(receiver) = receivers.heartbeat.as_ref().filter(|_| leads && is_well)
+                && has_passed(memory.heartbeats.succeeded, receiver.every)
+            {
+                let began = Instant::now();
+                memory.heartbeats.note(HEARTBEAT, began, self.beat(receiver).await);
+            }
+        } else {
+            *memory = Memory { ledger: std::mem::take(&mut memory.ledger), ..Memory::default() };
+        }
+        if self.store.in_contact(CONTACT) {
+            memory.ledger.save(&self.client, self.store.view()).await;
+        }
+        let failing = [(NOTIFY, &memory.notifications), (HEARTBEAT, &memory.heartbeats)];
+        let failing = failing.into_iter().find(|(_, attempts)| attempts.failures >= FAILURES_REPORTED);
+        self.reporter.set_notification_failure(failing.map(|(setting, Attempts { reason, .. })| {
+            (format!("cannot reach the receiver in {setting}: {reason}"), "kontiki notify test".to_owned())
+        }));
+    }
+
+    async fn beat(&self, receiver: &Receiver) -> Result<(), String> {
+        Destination::of(receiver, &self.client).await?.send(None, &self.client, &self.cluster).await
+    }
+
+    async fn notify(
+        &self,
+        receiver: &Receiver,
+        (findings, now): (&[Finding], Duration),
+        leads: bool,
+        memory: &mut Memory,
+    ) {
+        let (Memory { tracker, ledger, notifications, .. }, began) = (memory, Instant::now());
+        let destination = match Destination::of(receiver, &self.client).await {
+            Ok(destination) => destination,
+            Err(reason) => return notifications.note(NOTIFY, began, Err(reason)),
+        };
+        let cluster = self.name(receiver);
+        let fingerprint = destination.fingerprint(&cluster);
+        if ledger.receiver != fingerprint {
+            (*ledger, *notifications) = (Ledger::of(fingerprint), Attempts::default());
+        }
+        let is_sent = |finding: &&Finding| match finding.severity {
+            Severity::Critical => true,
+            Severity::Warning => leads && !finding.is(OWN),
+            Severity::Info => leads && receiver.includes_info,
+        };
+        let found = findings.iter().filter(is_sent).map(alert).collect();
+        let is_checked =
+            |id: &Id| leads && !findings.iter().any(|finding| finding.hides(&id.name, &id.subject));
+        let message =
+            tracker.plan(&ledger.sent(&self.store.view()), Round { now, found, is_checked: &is_checked });
+        let is_wanted = match destination.format {
+            Format::Alertmanager => {
+                message.has_changes()
+                    || (!message.lasting.is_empty() && has_passed(notifications.succeeded, REPEAT))
+            }
+            Format::Slack | Format::Ntfy | Format::Json => forms::has_text(&message),
+        };
+        if !is_wanted {
+            notifications.failures = 0;
+            ledger.add(message);
+        } else if notifications.may_retry() {
+            let outcome = self.post(&destination, &cluster, &message).await;
+            if outcome.is_ok() {
+                ledger.add(message);
+            }
+            notifications.note(NOTIFY, began, outcome);
+        }
+    }
+
+    async fn post(&self, destination: &Destination, cluster: &str, message: &Message) -> Result<(), String> {
+        let encoded = forms::encode(destination.format, cluster, message, Timestamp::now());
+        destination.send(Some(encoded), &self.client, &self.cluster).await
+    }
+
+    /// The name of the cluster in messages. The uid of kube-system is how other tools tell clusters apart, too.
+    fn name(&self, receiver: &Receiver) -> String {
+        receiver.cluster.clone().unwrap_or_else(|| {
+            let view = self.store.view();
+            let uid = view.find("namespaces", "", "kube-system").map_or("", |entry| &entry.object.uid);
+            uid.chars().take(8).collect()
+        })
+    }
+}
+
+fn alert(finding: &Finding) -> Alert {
+    let severity = finding.severity.as_str().to_owned();
+    let id = Id { name: finding.name.clone(), subject: finding.subject.clone(), severity };
+    Alert::new(id, &finding.what, &finding.fix, Timestamp::now())
+}

@@ -1,0 +1,208 @@
+//! Finds the URL of a receiver, and sends requests to it. No error contains the URL, because its path may be a credential.
+
+use std::error::Error;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use apiserver::receivers::{Address, Format, Receiver};
+use base64::Engine as _;
+use json_tree::Value;
+use netproxy::views::{items, text};
+use reqwest::Url;
+use runtime::Client;
+
+use super::forms::Encoded;
+use crate::config::cluster::ClusterSettings;
+use crate::config::proxy::{exceptions, variable};
+
+const REQUEST_MAX: Duration = Duration::from_secs(10);
+const ALERTS: &str = "/api/v2/alerts";
+const ALERTMANAGER_PORT: u16 = 9093;
+
+/// A receiver whose Secret has been read.
+pub(super) struct Destination {
+    url: Url,
+    pub(super) format: Format,
+    authorization: Option<String>,
+    roots: Option<String>,
+}
+
+/// Reads what this server has, which also works without a quorum.
+async fn read(client: &Client, path: &str, query: &str) -> Result<Value, String> {
+    let path = format!("{path}?resourceVersion=0{query}");
+    let answer = tokio::time::timeout(REQUEST_MAX, client.get_path(&path)).await;
+    answer.map_err(|_| "the API does not answer")?.map_err(|error| runtime::failure::message(&error))
+}
+
+impl Destination {
+    pub(super) async fn of(receiver: &Receiver, client: &Client) -> Result<Self, String> {
+        let (url, authorization, roots) = match &receiver.address {
+            Address::Url(url) => (url.clone(), None, None),
+            Address::Secret(name) => {
+                let secret =
+                    read(client, &format!("/api/v1/namespaces/kube-system/secrets/{name}"), "").await;
+                let secret =
+                    secret.map_err(|why| format!("cannot read the Secret kube-system/{name}: {why}"))?;
+                let value = |key: &str| {
+                    let bytes = base64::engine::general_purpose::STANDARD
+                        .decode(secret["data"][key].as_str()?)
+                        .ok()?;
+                    Some(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').trim().to_owned())
+                };
+                let url =
+                    value("url").ok_or_else(|| format!("the Secret kube-system/{name} has no key url"))?;
+                (url, value("authorization"), value("ca.crt"))
+            }
+        };
+        let url = Url::parse(&url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        let url = url.ok_or("the URL is not valid; it must begin with http:// or https://")?;
+        Ok(Self { format: receiver.format.unwrap_or_else(|| format_of(&url)), url, authorization, roots })
+    }
+
+    /// The host, which may be shown.
+    pub(super) fn host(&self) -> &str {
+        self.url.host_str().unwrap_or_default()
+    }
+
+    /// Tells receivers apart without showing their URLs.
+    pub(super) fn fingerprint(&self, cluster: &str) -> String {
+        let whole = format!("{} {:?} {cluster}", self.url, self.format);
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, whole.as_bytes());
+        base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(&digest.as_ref()[..9])
+    }
+
+    /// Posts a message, or calls the URL with GET.
+    pub(super) async fn send(
+        &self,
+        message: Option<Encoded>,
+        client: &Client,
+        cluster: &ClusterSettings,
+    ) -> Result<(), String> {
+        let (mut url, mut builder) = (self.url.clone(), self.builder(cluster)?);
+        if let Some(endpoint) = self.endpoint(client, &cluster.cluster_domain).await? {
+            builder = builder.resolve(self.host(), endpoint).no_proxy();
+            url.set_port(Some(endpoint.port())).expect("a URL of HTTP has a port");
+        }
+        let http = builder.build().map_err(causes)?;
+        let mut request = match message {
+            None => http.get(url),
+            Some(Encoded { headers, body }) => {
+                if self.format == Format::Alertmanager && !url.path().ends_with("/alerts") {
+                    url.set_path(&format!("{}{ALERTS}", url.path().trim_end_matches('/')));
+                }
+                headers
+                    .into_iter()
+                    .fold(http.post(url).body(body), |request, (name, value)| request.header(name, value))
+            }
+        };
+        if let Some(authorization) = &self.authorization {
+            request = request.header("authorization", authorization);
+        }
+        match request.send().await.map_err(causes)?.status() {
+            status if status.is_success() => Ok(()),
+            status if status.is_redirection() => {
+                Err(format!("it answers {status}; give the URL that it redirects to"))
+            }
+            status => Err(format!("it answers {status}")),
+        }
+    }
+
+    fn builder(&self, cluster: &ClusterSettings) -> Result<reqwest::ClientBuilder, String> {
+        // After a redirect, a client repeats a POST as a GET, which would look like a success.
+        let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).no_proxy();
+        let mut builder =
+            builder.timeout(REQUEST_MAX).user_agent(format!("kontiki/{}", crate::skew::VERSION));
+        let is_plain = self.url.scheme() == "http";
+        let name = if is_plain { "HTTP_PROXY" } else { "HTTPS_PROXY" };
+        let proxy = variable(name);
+        if let Some(roots) = &self.roots {
+            let roots = reqwest::Certificate::from_pem_bundle(roots.as_bytes())
+                .ok()
+                .filter(|roots| !roots.is_empty());
+            builder = builder
+                .tls_certs_only(roots.ok_or("the key ca.crt of the Secret needs certificates in PEM")?);
+        } else if is_plain && proxy.is_none() {
+            // A host without any CA can still send this request.
+            builder = builder.tls_certs_only([]);
+        }
+        if let Some(url) = proxy {
+            let proxy = reqwest::Proxy::all(url).map_err(|_| format!("{name} of the server is not a URL"))?;
+            builder = builder.proxy(proxy.no_proxy(reqwest::NoProxy::from_string(&exceptions(cluster))));
+        }
+        Ok(builder)
+    }
+
+    /// A ready endpoint, if the host is a Service. A server's host does not use the DNS of the cluster.
+    async fn endpoint(&self, client: &Client, domain: &str) -> Result<Option<SocketAddr>, String> {
+        let host = self.host().trim_end_matches('.');
+        let host = host.strip_suffix(&format!(".{domain}")).unwrap_or(host);
+        let Some((name, namespace)) = host.strip_suffix(".svc").and_then(|rest| rest.split_once('.')) else {
+            return Ok(None);
+        };
+        let number = self.url.port_or_known_default().unwrap_or_default();
+        let service = read(client, &format!("/api/v1/namespaces/{namespace}/services/{name}"), "").await?;
+        let port =
+            items(&service["spec"]["ports"]).iter().find(|port| port["port"].as_u64() == Some(number.into()));
+        let port = port.ok_or_else(|| format!("the Service has no port {number}"))?;
+        let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
+        let slices =
+            read(client, &path, &format!("&labelSelector=kubernetes.io/service-name%3D{name}")).await?;
+        let mut ready = Vec::new();
+        for slice in items(&slices["items"]) {
+            let target =
+                items(&slice["ports"]).iter().find(|target| text(&target["name"]) == text(&port["name"]));
+            let Some(target) = target.and_then(|target| u16::try_from(target["port"].as_u64()?).ok()) else {
+                continue;
+            };
+            let endpoints =
+                items(&slice["endpoints"]).iter().filter(|one| one["conditions"]["ready"] != false);
+            let addresses = endpoints.filter_map(|one| text(&one["addresses"][0]).parse::<IpAddr>().ok());
+            ready.extend(addresses.map(|address| SocketAddr::new(address, target)));
+        }
+        // Always the same one, because replicas of Alertmanager do not pass alerts to each other.
+        ready.into_iter().min().map(Some).ok_or_else(|| "the Service has no ready endpoint".to_owned())
+    }
+}
+
+fn format_of(url: &Url) -> Format {
+    let host = url.host_str().unwrap_or_default();
+    if url.path().ends_with(ALERTS) || url.port() == Some(ALERTMANAGER_PORT) || host.contains("alertmanager")
+    {
+        Format::Alertmanager
+    } else if host == "hooks.slack.com" {
+        Format::Slack
+    } else if host.contains("ntfy") {
+        Format::Ntfy
+    } else {
+        Format::Json
+    }
+}
+
+/// The last cause of an error says most.
+fn causes(error: reqwest::Error) -> String {
+    if error.is_timeout() {
+        return format!("it does not answer within {REQUEST_MAX:?}");
+    }
+    let error = error.without_url();
+    let chain = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
+    chain.last().map(ToString::to_string).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_url_decides_the_format() {
+        for (url, format) in [
+            ("http://192.0.2.1:9093", Format::Alertmanager),
+            ("https://watch.example/am/api/v2/alerts", Format::Alertmanager),
+            ("http://alertmanager-operated.monitoring.svc", Format::Alertmanager),
+            ("https://hooks.slack.com/services/a/b/c", Format::Slack),
+            ("https://ntfy.example/topic", Format::Ntfy),
+            ("https://chat.example/hooks/ntfy", Format::Json),
+        ] {
+            assert_eq!(format_of(&Url::parse(url).unwrap()), format, "{url}");
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Keeps what a receiver has got in a ConfigMap, so that the next leader neither repeats a finding nor forgets to resolve it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use json_tree::{Value, json};
+use netproxy::views::text;
+use raft_store::{Key, View};
+use runtime::{Client, Resource};
+
+use super::plan::{Alert, Alerts, Id, Message};
+
+const NAME: &str = "kontiki-notified";
+const MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+const WRITE_MAX: Duration = Duration::from_secs(5);
+
+/// What this server has sent and could not record yet. It also sends while the cluster cannot write.
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// The fingerprint of the receiver.
+    pub(super) receiver: String,
+    /// `None` for a resolved alert.
+    unsaved: BTreeMap<Id, Option<Alert>>,
+}
+
+pub(super) fn key(name: &str) -> Key {
+    Key::new("configmaps", "kube-system", name)
+}
+
+/// The data and the revision of a ConfigMap of Kontiki. These are never encrypted.
+pub(super) fn stored(view: &View, name: &str) -> Option<(Value, u64)> {
+    let entry = view.entry(&key(name))?;
+    let object: Value = serde_json::from_slice(&entry.object.bytes).unwrap_or_default();
+    Some((object["data"].clone(), entry.revision.0))
+}
+
+/// Creates a ConfigMap, or replaces the one at a revision.
+pub(super) async fn write(
+    client: &Client,
+    name: &str,
+    data: Value,
+    revision: Option<u64>,
+) -> Result<(), String> {
+    let mut object =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
+    let writing = match revision {
+        Some(revision) => {
+            object["metadata"]["resourceVersion"] = json!(revision.to_string());
+            client.update(&MAPS, ("kube-system", name, ""), &object)
+        }
+        None => client.create(&MAPS, ("kube-system", "", ""), &object),
+    };
+    let written = tokio::time::timeout(WRITE_MAX, writing).await.map_err(|_| "the write has timed out")?;
+    written.map(drop).map_err(|error| runtime::failure::message(&error))
+}
+
+impl Ledger {
+    pub(super) fn of(receiver: String) -> Self {
+        Self { receiver, unsaved: BTreeMap::new() }
+    }
+
+    /// The alerts that the receiver has got and that are not resolved.
+    pub(super) fn sent(&self, view: &View) -> Alerts {
+        let data =
+            stored(view, NAME).map(|(data, _)| data).filter(|data| text(&data["receiver"]) == self.receiver);
+        let listed: Option<Vec<Alert>> =
+            data.and_then(|data| serde_json::from_str(text(&data["alerts"])).ok());
+        let mut sent: Alerts = listed.into_iter().flatten().map(|alert| (alert.id.clone(), alert)).collect();
+        for (id, alert) in &self.unsaved {
+            match alert {
+                Some(alert) => sent.insert(id.clone(), alert.clone()),
+                None => sent.remove(id),
+            };
+        }
+        sent
+    }
+
+    pub(super) fn add(&mut self, Message { new, resolved, .. }: Message) {
+        self.unsaved.extend(new.into_iter().map(|alert| (alert.id.clone(), Some(alert))));
+        self.unsaved.extend(resolved.into_iter().map(|alert| (alert.id, None)));
+    }
+
+    /// After a failure, the next call tries again.
+    pub(super) async fn save(&mut self, client: &Client, view: View) {
+        if self.unsaved.is_empty() {
+            return;
+        }
+        let alerts = json!(Vec::from_iter(self.sent(&view).into_values())).to_string();
+        let revision = stored(&view, NAME).map(|(_, revision)| revision);
+        match write(client, NAME, json!({"receiver": self.receiver, "alerts": alerts}), revision).await {
+            Ok(()) => self.unsaved.clear(),
+            Err(error) => tracing::debug!(error, "cannot record the notifications, retrying"),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! `kontiki notify test`: lets the leader send a test to the receivers in the settings.
+
+use std::time::Duration;
+
+use apiserver::receivers::{HEARTBEAT, NOTIFY};
+use clap::Subcommand;
+use command::failure::{Code, Failure, Step};
+use json_tree::{Value, json};
+use kontiki_cluster::notify::trial::{NAME, Outcome, RESULTS};
+use netproxy::views::text;
+
+use super::api::{Api, ApiFlags};
+use super::apply::TRANSACTIONS;
+use super::member::Output;
+use super::settings;
+use super::table::{safe, table};
+
+/// The leader may be in the middle of a round, and waits ten seconds for each receiver.
+const ANSWER_MAX: Duration = Duration::from_secs(90);
+const PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Notify {
+    /// Send a test message to notify-url, and call heartbeat-url once.
+    Test {
+        #[command(flatten)]
+        api: ApiFlags,
+        /// Output format.
+        #[arg(short, long, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+}
+
+impl Notify {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let Self::Test { api, output } = self;
+        api.run(async |api| {
+            let outcomes = test(api).await?;
+            let row = |Outcome { setting, host, format, error }: &Outcome| {
+                [&**setting, host, format, error.as_deref().unwrap_or("accepted")].map(safe).to_vec()
+            };
+            output.print(
+                &json!(outcomes),
+                &table(&["SETTING", "HOST", "FORMAT", "RESULT"], outcomes.iter().map(row)),
+            )?;
+            match outcomes.iter().find(|outcome| outcome.error.is_some()) {
+                Some(Outcome { setting, .. }) => {
+                    Err(Failure::new(Code::Unavailable, format!("the receiver in {setting} was not reached"))
+                        .fix("correct the receiver or the setting; see docs/operate/notifications.md"))
+                }
+                None => Ok(()),
+            }
+        })
+    }
+}
+
+async fn test(api: &Api) -> Result<Vec<Outcome>, Failure> {
+    let (_, settings) = settings::stored(api).await?;
+    if [NOTIFY, HEARTBEAT].iter().all(|name| text(&settings["data"][*name]).trim().is_empty()) {
+        return Err(Failure::new(Code::Usage, "no receiver is set")
+            .fix(format!("kontiki config set {NOTIFY}=URL, or {HEARTBEAT}=URL")));
+    }
+    let path = format!("/api/v1/namespaces/kube-system/configmaps/{NAME}");
+    let verb = match api.get(&path, &[]).await {
+        Err(failure) if failure.code() == Code::NotFound as u8 => "create",
+        found => found.map(|_| "update")?,
+    };
+    let (metadata, data) =
+        (json!({"namespace": "kube-system", "name": NAME}), json!({"asked": jiff::Timestamp::now()}));
+    let request = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
+    let write = async |verb: &str| api.post(TRANSACTIONS, &[], &json!({"items": [{verb: request}]})).await;
+    write(verb).await?;
+    let answered = tokio::time::timeout(ANSWER_MAX, answer(api, &path)).await;
+    // A request that stays is answered once, and the next test replaces it.
+    let _ = write("delete").await;
+    let answer = answered.map_err(|_| {
+        Failure::new(Code::TimedOut, "no server has answered the test")
+            .why("the leader has changed, or this is `kontiki dev`, which sends no notifications")
+            .fix("see `kontiki status`, and try again")
+    })??;
+    serde_json::from_str(text(&answer)).step("cannot read the answer of the server")
+}
+
+async fn answer(api: &Api, path: &str) -> Result<Value, Failure> {
+    loop {
+        let results = api.get(path, &[]).await?["data"][RESULTS].take();
+        if !results.is_null() {
+            return Ok(results);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,19 @@
+//! Starts the notifier of a server that is a member of a cluster.
+
+use futures::FutureExt as _;
+use kontiki_cluster::client;
+use kontiki_cluster::notify::Notifier;
+use runtime::panics::retrying;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::prepared::Prepared;
+
+/// Runs it until `stop`.
+pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &CancellationToken) {
+    let Prepared { api, store, reporter, cluster, peers: Some(_), .. } = prepared else { return };
+    let client = client::local(api, super::administrator(), "kontiki-notify", None);
+    let notifier = Notifier::new(store.clone(), client, reporter.clone(), cluster.clone());
+    let running = retrying("notifier", move || notifier.clone().run());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(running).map(drop));
+}
