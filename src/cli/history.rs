@@ -8,7 +8,7 @@ use json_tree::Value;
 use kontiki_backup::moment::Moment;
 use netproxy::views::items;
 
-use super::api::{Api, ApiFlags, ObjectArgs};
+use super::api::{ApiFlags, ObjectArgs};
 use super::member::Output;
 use super::table::{cell, fitted, safe, time};
 

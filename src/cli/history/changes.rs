@@ -15,6 +15,9 @@ const CHANGES_MAX: usize = 50_000;
 /// The kinds of writers in the order of the table. A server of an earlier version names none.
 const ACTORS: [&str; 3] = ["person", "tool", "component"];
 
+/// The place of the writer's kind, the user and program, whether the object went with another one, and the namespace and object.
+type RowKey = (usize, [String; 2], bool, [String; 2]);
+
 pub(super) async fn print(diff: &Diff, api: &Api) -> Result<(), Failure> {
     let (mut changes, report) = fetch(diff, api, &diff.to.to_string(), "").await?;
     let json = json!({"since": report["since"], "continue": report["continue"], "changes": changes});
@@ -28,7 +31,7 @@ pub(super) async fn print(diff: &Diff, api: &Api) -> Result<(), Failure> {
         }
     }
     let header = ["WHO", "WITH", "NAMESPACE", "OBJECT", "WRITES", "CHANGE"];
-    diff.output.print(&json, &(fitted(&header, rows(&changes).into_iter()) + &footer))
+    diff.output.print(&json, &(fitted(&header, rows(&changes)) + &footer))
 }
 
 /// The newest changes up to `to`, and the last answer of the server.
@@ -54,7 +57,7 @@ async fn fetch(diff: &Diff, api: &Api, to: &str, automatic: &str) -> Result<(Vec
 
 /// One row for each writer and object. The objects that a writer has named come before those that went with them.
 fn rows(changes: &[Value]) -> Vec<Vec<String>> {
-    let mut objects: BTreeMap<(usize, [String; 2], bool, [String; 2]), Vec<String>> = BTreeMap::new();
+    let mut objects: BTreeMap<RowKey, Vec<String>> = BTreeMap::new();
     for change in changes.iter().rev() {
         let object = [cell(&change["namespace"]), object(change)];
         let mut add = |writer: &Value, is_consequence, kind| {
@@ -67,7 +70,7 @@ fn rows(changes: &[Value]) -> Vec<Vec<String>> {
             add(&change["writtenBy"], false, "completed the deletion".to_owned());
         }
     }
-    let row = |((_, writer, _, object), mut kinds): ((_, [String; 2], _, [String; 2]), Vec<String>)| {
+    let row = |((_, writer, _, object), mut kinds): (RowKey, Vec<String>)| {
         let count = kinds.len().to_string();
         kinds.dedup();
         if kinds.last().is_some_and(|last| last.starts_with("deleted")) {
