@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
 use suite::bugs::Bug;
-use suite::plan::{Fault, Plan, Scenario, schedule};
+use suite::plan::{Fault, Plan, Scenario, in_turn, schedule};
 use suite::workload::Workload;
 use suite::{check, report};
 
@@ -49,7 +49,7 @@ pub enum Command {
 pub struct Run {
     #[arg(value_enum)]
     scenario: Scenario,
-    /// How long faults are installed, for example 90s or 30m.
+    /// How long faults are installed, for example 90s or 30m. For `status`, the time before the first fault.
     #[arg(long, default_value = "2m", value_parser = millis)]
     time: u64,
     /// Determines the schedule of the faults and the choices of the clients [default: a new one].
@@ -120,19 +120,18 @@ impl Run {
         // The workload `records` needs most of a small machine, so by default it runs alone.
         let is_for_volumes =
             self.scenario == Scenario::Volumes || bug.is_some_and(|bug| bug.breaks().0 == Workload::Records);
+        let is_for_status = self.scenario == Scenario::Status || bug == Some(Bug::OthersLeftOut);
         workloads.retain(|workload| match self.workloads.is_empty() {
+            true if is_for_status || *workload == Workload::Status => {
+                is_for_status && *workload == Workload::Status
+            }
             true => (*workload == Workload::Records) == is_for_volumes,
             false => self.workloads.contains(workload),
         });
-        Ok(Plan {
-            seed,
-            servers,
-            agents,
-            time_ms: time,
-            workloads,
-            bug,
-            steps: schedule(&faults, time, seed),
-        })
+        let mut plan = Plan { seed, servers, agents, time_ms: time, workloads, bug, steps: Vec::new() };
+        plan.steps =
+            if plan.judges_status() { in_turn(&faults, seed) } else { schedule(&faults, time, seed) };
+        Ok(plan)
     }
 }
 

@@ -3,7 +3,7 @@
 use clap::ValueEnum as _;
 use suite::bugs::Bug;
 use suite::check::broken;
-use suite::plan::Plan;
+use suite::plan::{Fault, Plan, in_turn};
 use suite::testbed::local::Kontiki;
 
 #[test]
@@ -15,7 +15,12 @@ fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
     for bug in Bug::value_variants().iter().filter(|bug| bug.breaks().0.needs_hosts()) {
         let (workload, promise) = bug.breaks();
         let (workloads, bug) = (vec![workload], Some(*bug));
-        let plan = Plan { seed: 1, servers: 3, agents: 0, time_ms: 500, workloads, bug, steps: Vec::new() };
+        let mut plan =
+            Plan { seed: 1, servers: 3, agents: 0, time_ms: 500, workloads, bug, steps: Vec::new() };
+        // A server can only leave out a fact that another one has.
+        if plan.judges_status() {
+            plan.steps = in_turn(&[Fault::FullDisk], 1);
+        }
         let out = tempfile::tempdir().expect("a temporary directory");
         let (verdicts, summary) = suite::run::run(&plan, None, out.path()).expect("the run has a result");
         assert_eq!(broken(&verdicts), [promise], "{summary}");

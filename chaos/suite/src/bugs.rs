@@ -13,7 +13,7 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::{Commands, DESTINATION, Exit, Reply, Request, Servers};
+use crate::cluster::{Commands, DESTINATION, Exit, Reply, Request, STATUS, Servers};
 use crate::workload::Workload;
 
 /// The comment of a variant says what a cluster with the bug does.
@@ -59,6 +59,8 @@ pub enum Bug {
     MoveFromBackup,
     /// Gives a volume to a second pod of a StatefulSet.
     SecondWriter,
+    /// Leaves the facts of the other hosts out of the status of a server.
+    OthersLeftOut,
     /// One server never lists again.
     NeverRecovers,
 }
@@ -87,6 +89,7 @@ impl Bug {
             Self::BackupTorn => (Workload::Records, "a backup is a past state"),
             Self::MoveFromBackup => (Workload::Records, "a move loses nothing"),
             Self::SecondWriter => (Workload::Records, "a volume has one writer"),
+            Self::OthersLeftOut => (Workload::Status, "status names the cause"),
             Self::NeverRecovers => (Workload::Set, "recovers by itself"),
         }
     }
@@ -108,6 +111,7 @@ impl BuggyServers {
     fn affects(&self, path: &str) -> bool {
         path.contains(&format!("/namespaces/{}/", self.bug.breaks().0.name()))
             || (self.bug == Bug::RetainIgnored && path.contains("/persistentvolumes/"))
+            || (self.bug == Bug::OthersLeftOut && path == STATUS)
     }
 
     fn sometimes(&self) -> bool {
@@ -155,6 +159,10 @@ impl BuggyServers {
             }
             (Bug::SecondWriter, &Method::POST) if path.ends_with("statefulsets") => {
                 body["spec"]["replicas"] = 2.into();
+            }
+            (Bug::OthersLeftOut, &Method::GET) if path == STATUS => {
+                let (code, status) = self.inner.send(server, request).await?;
+                return Ok((code, without_others(status, server)));
             }
             (Bug::NeverRecovers, &Method::GET) if server == 0 => return Ok((503, Value::Null)),
             _ => {}
@@ -224,6 +232,10 @@ impl<C: Commands> Commands for BuggyCommands<C> {
                     self.inner.run(server, &[&latest[..], &["-n", &Workload::Records.name()]].concat()).await;
                     exit
                 }
+                (Some(Bug::OthersLeftOut), ["status", ..]) => {
+                    let exit = self.inner.run(server, words).await;
+                    Exit { json: without_others(exit.json, server), ..exit }
+                }
                 _ => self.inner.run(server, words).await,
             }
         })
@@ -232,4 +244,17 @@ impl<C: Commands> Commands for BuggyCommands<C> {
     fn shared(&self, name: &str) -> PathBuf {
         self.inner.shared(name)
     }
+}
+
+/// The status with only the findings about the whole cluster and about the host of the asked server.
+fn without_others(mut status: Value, server: usize) -> Value {
+    let own = format!("/server-{server}");
+    let Some(findings) = status.get_mut("findings").and_then(Value::as_array_mut) else { return status };
+    findings.retain(|finding| {
+        finding["subject"].as_str().is_none_or(|subject| subject.is_empty() || subject.ends_with(&own))
+    });
+    if findings.is_empty() {
+        status["health"] = "healthy".into();
+    }
+    status
 }

@@ -68,6 +68,8 @@ pub trait Servers: Send + Sync {
     fn watch(&self, server: usize, path: String) -> BoxFuture<'_, Option<BoxStream<'static, Value>>>;
 }
 
+/// The path of the status, which the web page shows.
+pub const STATUS: &str = "/kontiki/v1/status";
 /// The port of every node that leads to the Service of the workload `service`.
 pub const NODE_PORT: u16 = 30080;
 /// The word in the command of a StatefulSet's container that the name of its pod follows.
@@ -85,8 +87,11 @@ pub trait Nodes: Send + Sync {
     }
 }
 
-/// The name of the shared directory to which the servers write the backups of the workload `records`.
+/// The name of the shared directory to which the servers write the backups of the workloads `records` and `status`.
 pub const DESTINATION: &str = "destination";
+
+/// The host with the volume of the workload `status`. Without agents, the workload has no volume.
+pub const VOLUME_HOST: &str = "agent-0";
 
 /// The program `kontiki`, as an administrator uses it.
 pub trait Commands: Send + Sync {

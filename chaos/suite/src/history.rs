@@ -64,6 +64,37 @@ pub enum Operation {
     Recover,
 }
 
+/// How an administrator asks a server for the status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Interface {
+    /// `kontiki status` with the files of a server.
+    Command,
+    /// The endpoint that the web page and a command with a kubeconfig read.
+    Page,
+}
+
+/// What identifies a finding of the status. The subject is empty if the finding is about the whole cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    pub name: String,
+    pub subject: String,
+}
+
+/// What the status of one server has to name while a fault lasts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cause {
+    pub server: usize,
+    pub any_of: Vec<Finding>,
+}
+
+/// What follows from a fault for the status.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Diagnosis {
+    pub causes: Vec<Cause>,
+    /// The findings that would attribute the fault to a host that does not have it.
+    pub wrong: Vec<Finding>,
+}
+
 /// What was done or seen. Results are valid only if the outcome is `Ok`. Written values are unique in a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fact {
@@ -162,6 +193,15 @@ pub enum Fact {
         backup: u64,
         found: Contents,
     },
+    /// The status of a server. `text` has the messages of the findings, or the reason why there is no status.
+    Reported {
+        interface: Interface,
+        health: String,
+        findings: Vec<Finding>,
+        text: String,
+    },
+    /// A fault from the end of its installation until its repair begins, in a run that judges the status.
+    Held(Diagnosis),
     /// A request that only drives a story.
     Request(String),
     /// A workload ends after the faults. `Failed` if it did not in time.
@@ -221,6 +261,11 @@ impl Recorder {
 
     pub fn observe(&self, fact: Fact) {
         self.since(self.now(), Outcome::Ok, fact);
+    }
+
+    /// The number of entries so far.
+    pub fn count(&self) -> usize {
+        self.state().1.len()
     }
 
     /// The entries after the first `known` ones.

@@ -13,6 +13,8 @@ const CALM_MAX_MS: u64 = 60_000;
 const INTERVAL_MS: u64 = 9_000;
 /// The same if faults stop hosts. An operation on volumes takes about ten seconds, and some have to complete.
 const VOLUMES_INTERVAL_MS: u64 = 18_000;
+/// The shortest duration of a fault.
+const FOR_MIN_MS: u64 = 2_000;
 /// The faults of other scenarios that `volumes` includes.
 const ALSO_FOR_VOLUMES: [Fault; 7] = [
     Fault::PartitionLeader,
@@ -79,6 +81,8 @@ pub enum Scenario {
     Volumes,
     /// The faults of `network` and `processes`, which can also be installed on upstream.
     Control,
+    /// Each fault in turn, until the status of every server names it. The time of the run is that before the first one.
+    Status,
     /// No faults.
     Calm,
 }
@@ -117,6 +121,7 @@ impl Fault {
 impl Scenario {
     pub fn faults(self) -> Vec<Fault> {
         let belongs = |fault: &Fault| match (self, fault.scenario()) {
+            (Self::Status, _) => true,
             (Self::Mixed, other) => other != Self::Volumes,
             (Self::Control, Self::Network | Self::Processes) => true,
             (Self::Volumes, _) if ALSO_FOR_VOLUMES.contains(fault) => true,
@@ -142,11 +147,27 @@ pub struct Plan {
     pub seed: u64,
     pub servers: u8,
     pub agents: u8,
-    /// No fault is installed later.
+    /// No fault is installed later. With the workload `status`, none is installed earlier.
     pub time_ms: u64,
     pub workloads: Vec<Workload>,
     pub bug: Option<Bug>,
     pub steps: Vec<Step>,
+}
+
+impl Plan {
+    /// Whether the faults come one at a time, and last until the status names them.
+    pub fn judges_status(&self) -> bool {
+        self.workloads.contains(&Workload::Status)
+    }
+}
+
+/// Schedules each fault once, in random order. The loss of a host comes last, because it moves the volume to another one.
+pub fn in_turn(faults: &[Fault], seed: u64) -> Vec<Step> {
+    let mut random = Random(seed);
+    let step = |fault: &Fault| Step { at_ms: 0, for_ms: FOR_MIN_MS, fault: *fault, seed: random.draw() };
+    let mut steps: Vec<Step> = faults.iter().map(step).collect();
+    steps.sort_by_key(|step| (step.fault == Fault::HostLost, step.seed));
+    steps
 }
 
 /// Schedules the faults in rounds of random order, so that each is installed equally often.
@@ -164,7 +185,7 @@ pub fn schedule(faults: &[Fault], time_ms: u64, seed: u64) -> Vec<Step> {
             let fault = round.swap_remove(random.below(round.len() as u64) as usize);
             // Some outlast the time limits of the servers, which are 5 and 8 seconds.
             let for_ms =
-                2_000 + if random.below(6) == 0 { random.below(12_000) } else { random.below(3_000) };
+                FOR_MIN_MS + if random.below(6) == 0 { random.below(12_000) } else { random.below(3_000) };
             steps.push(Step { at_ms: slot_ms + random.below(2_000), for_ms, fault, seed: random.draw() });
         }
     }
@@ -183,5 +204,13 @@ mod tests {
         assert!(faults.iter().all(|fault| steps.iter().filter(|step| step.fault == *fault).count() >= 10));
         assert_eq!(steps, schedule(&faults, 1_800_000, 7));
         assert_ne!(steps, schedule(&faults, 1_800_000, 8));
+    }
+
+    #[test]
+    fn the_status_is_judged_on_every_fault_once() {
+        let steps = in_turn(&Scenario::Status.faults(), 7);
+        let count = |fault: &Fault| steps.iter().filter(|step| step.fault == *fault).count();
+        assert!(Fault::value_variants().iter().all(|fault| count(fault) == 1));
+        assert_eq!(steps.last().map(|step| step.fault), Some(Fault::HostLost));
     }
 }

@@ -50,6 +50,10 @@ pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verd
         !has(Workload::Records) || !(has(Workload::Backup) || has(Workload::Volume)),
         "the workload records cannot run with backup or volume, because it sets the schedule and recovers all volumes of a node"
     );
+    ensure!(
+        !plan.judges_status() || (plan.workloads.len() == 1 && upstream.is_none()),
+        "the workload status runs alone and only on Kontiki, because other workloads cause findings"
+    );
     std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     std::fs::write(out.join("plan.json"), serde_json::to_string_pretty(plan)?)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -58,7 +62,8 @@ pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verd
     runtime.spawn(async move { tokio::signal::ctrl_c().await.map(|()| interrupted.cancel()) });
     let bed = Arc::new(Testbed::create(plan.servers, plan.agents, upstream)?);
     let with_records = bed.kontiki().filter(|_| has(Workload::Records));
-    let equipped = with_records.map_or(Ok(()), |kontiki| bed.add_volume_disks(kontiki));
+    let with_volumes = bed.kontiki().filter(|_| has(Workload::Records) || plan.judges_status());
+    let equipped = with_volumes.map_or(Ok(()), |kontiki| bed.add_volume_disks(kontiki));
     let history = equipped.and_then(|()| runtime.block_on(load(&bed, plan, &stop)));
     drop(runtime);
     bed.save_logs(out)?;

@@ -21,6 +21,7 @@ mod quota_holds;
 mod recovers_by_itself;
 mod replicas_settle;
 mod serializable_updates;
+pub mod status_names_the_cause;
 #[cfg(test)]
 mod tests;
 mod unknown_is_said;
@@ -35,7 +36,7 @@ use crate::history::Entry;
 
 type Check = fn(&[Entry], &mut Verdict);
 
-pub const PROMISES: [(&str, Check); 21] = [
+pub const PROMISES: [(&str, Check); 22] = [
     ("linearizable objects", linearizable_objects::check),
     ("acknowledged stays", acknowledged_stays::check),
     ("unknown is said", unknown_is_said::check),
@@ -56,6 +57,7 @@ pub const PROMISES: [(&str, Check); 21] = [
     ("a backup is a past state", a_backup_is_a_past_state::check),
     ("a move loses nothing", a_move_loses_nothing::check),
     ("a volume has one writer", a_volume_has_one_writer::check),
+    ("status names the cause", status_names_the_cause::check),
     ("recovers by itself", recovers_by_itself::check),
 ];
 

@@ -11,9 +11,12 @@ use crate::testbed::local::CLOCK;
 /// Certificates are valid from five minutes before they are issued.
 const BACK_MAX: i64 = 240;
 const FORWARD_MAX: i64 = 900;
+/// The smallest jump that the status has to name.
+const NOTICEABLE: i64 = 10;
 
 pub fn jump(injection: &mut Injection<'_>) -> Result<Effect> {
     let seconds = injection.random.below((BACK_MAX + FORWARD_MAX) as u64) as i64 - BACK_MAX;
+    let seconds = if injection.judged.is_some() && seconds.abs() < NOTICEABLE { NOTICEABLE } else { seconds };
     injection.notes.push(format!("{seconds:+} s"));
     misadjust(injection, |_| seconds)
 }
@@ -29,9 +32,15 @@ pub fn drift(injection: &mut Injection<'_>) -> Result<Effect> {
 fn misadjust(injection: &mut Injection<'_>, offset: impl Fn(i64) -> i64) -> Result<Effect> {
     let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
     let host = injection.server();
-    for second in 1..=injection.lasts.as_secs() as i64 + 1 {
+    let mut second = 0;
+    let mut tick = || {
+        second += 1;
         kontiki.set(host, CLOCK, &format!("{:+}", offset(second)))?;
         std::thread::sleep(Duration::from_secs(1));
+        anyhow::Ok(())
+    };
+    if !injection.hold_until_named(&mut tick)? {
+        (0..=injection.lasts.as_secs()).try_for_each(|_| tick())?;
     }
     kontiki.set(host, CLOCK, "+0").map(|()| Effect::Installed)
 }

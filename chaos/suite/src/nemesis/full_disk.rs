@@ -11,29 +11,34 @@ use crate::testbed::local::VOLUMES;
 /// The data directories of servers.
 pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
     let victims = injection.victims();
-    fill(injection, &victims, "server")
+    fill_on(injection, &victims, "server")
 }
 
 /// The disk with the volumes of a host.
 pub fn volumes(injection: &mut Injection<'_>) -> Result<Effect> {
-    injection.volume_host().map_or(Ok(Effect::Skipped), |host| fill(injection, &[host], VOLUMES))
+    injection.volume_host().map_or(Ok(Effect::Skipped), |host| fill_on(injection, &[host], VOLUMES))
 }
 
-/// The disk to which all servers write the backups of volumes.
+/// The disk to which all servers write their backups.
 pub fn destination(injection: &mut Injection<'_>) -> Result<Effect> {
-    // Only the workload `records` has this disk.
-    if injection.holder().is_none() {
+    // Only the workloads with volumes have this disk.
+    let Some((kontiki, _)) = injection.bed.kontiki().zip(injection.holder()) else {
         return Ok(Effect::Skipped);
-    }
-    fill(injection, &[&injection.bed.servers[0]], &format!("../{DESTINATION}"))
+    };
+    fill(injection, DESTINATION, |script| kontiki.script_on_machine(script))
 }
 
-fn fill(injection: &Injection<'_>, victims: &[&Host], directory: &str) -> Result<Effect> {
+fn fill_on(injection: &Injection<'_>, victims: &[&Host], directory: &str) -> Result<Effect> {
     let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
+    fill(injection, directory, |script| victims.iter().try_for_each(|host| kontiki.script(host, script)))
+}
+
+/// `run` runs a script wherever the directory has to be full.
+fn fill(injection: &Injection<'_>, directory: &str, run: impl Fn(&str) -> Result<()>) -> Result<Effect> {
     // ext4 keeps what it has allocated when the space ends.
-    let fill =
-        format!("if fallocate -l 1T {directory}/filler; then false; else [ -s {directory}/filler ]; fi");
-    victims.iter().try_for_each(|host| kontiki.script(host, &fill))?;
-    let (effect, free) = (injection.hold(), format!("rm {directory}/filler"));
-    victims.iter().try_for_each(|host| kontiki.script(host, &free)).map(|()| effect)
+    run(&format!(
+        "mountpoint -q {directory} && if fallocate -l 1T {directory}/filler; then false; else [ -s {directory}/filler ]; fi"
+    ))?;
+    let effect = injection.hold();
+    run(&format!("rm {directory}/filler")).map(|()| effect)
 }

@@ -1,4 +1,4 @@
-//! Faults of a whole host that holds the volumes of the workload `records`, or may get them.
+//! Faults of a whole host that holds the volumes of the workload `records` or `status`, or may get them.
 
 use std::time::{Duration, Instant};
 
@@ -39,6 +39,11 @@ pub fn lost(injection: &mut Injection<'_>) -> Result<Effect> {
         return Ok(Effect::Skipped);
     };
     kontiki.cut_power(injection.note(host))?;
+    // An administrator learns of the loss from the status.
+    let is_judged = injection.judged.is_some();
+    if is_judged {
+        injection.hold();
+    }
     let (bed, history) = (injection.bed, injection.history);
     let server = bed.servers.iter().position(|server| server != host).unwrap_or_default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -51,7 +56,12 @@ pub fn lost(injection: &mut Injection<'_>) -> Result<Effect> {
         history.observe(Fact::Request(exit.text));
     }
     history.since(began, outcome, Fact::Operated(Operation::Recover));
-    injection.hold();
+    if !is_judged {
+        injection.hold();
+    } else if outcome == Outcome::Ok {
+        // The status would report the old copy until an administrator removes it.
+        kontiki.remove_volumes(host)?;
+    }
     bed.start(&[host])
         .map(|()| if outcome == Outcome::Ok { Effect::Installed } else { Effect::Indeterminate })
 }

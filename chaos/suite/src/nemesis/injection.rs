@@ -1,14 +1,24 @@
 //! One installation of a fault: the choice of its victims, and rules that drop packets.
 
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::Result;
 use tests::random::Random;
 
-use crate::history::{Effect, Fact, Recorder};
+use super::diagnosis::{self, Victims};
+use crate::check::status_names_the_cause::{DELAY_MAX, named_after};
+use crate::cluster::VOLUME_HOST;
+use crate::history::{Diagnosis, Effect, Fact, Outcome, Recorder};
+use crate::plan::Fault;
 use crate::testbed::Testbed;
 use crate::testbed::host::Host;
 use crate::testbed::shell::run;
+
+/// The time between two looks at the reports of the status.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Injection<'a> {
     pub bed: &'a Testbed,
@@ -17,6 +27,11 @@ pub struct Injection<'a> {
     pub lasts: Duration,
     /// What was done, for the history.
     pub notes: Vec<String>,
+    /// The fault, if the run judges the status.
+    pub judged: Option<Fault>,
+    pub victims: Victims,
+    /// Whether the status has had the time to name the fault.
+    pub is_held: Cell<bool>,
 }
 
 /// A host, and the nftables match of the packets that it does not receive.
@@ -25,8 +40,46 @@ pub type Rule<'a> = (&'a Host, String);
 impl<'a> Injection<'a> {
     /// Lets the fault last.
     pub fn hold(&self) -> Effect {
-        std::thread::sleep(self.lasts);
+        let look = || {
+            std::thread::sleep(LOOK_INTERVAL);
+            Ok::<_, Infallible>(())
+        };
+        let Ok(is_held) = self.hold_until_named(look);
+        if !is_held {
+            std::thread::sleep(self.lasts);
+        }
         Effect::Installed
+    }
+
+    /// Repeats `step` until every server has named the fault, or has had its time. Returns false at once if the run does not
+    /// judge the status, or if the fault has no diagnosis.
+    pub fn hold_until_named<E>(&self, mut step: impl FnMut() -> Result<(), E>) -> Result<bool, E> {
+        let Some(diagnosis) = self.diagnosis() else { return Ok(false) };
+        let (known, began) = (self.history.count(), self.history.now());
+        while self.history.now() <= began + DELAY_MAX
+            && named_after(&self.history.after(known), began, &diagnosis).is_none()
+        {
+            step()?;
+        }
+        self.history.since(began, Outcome::Ok, Fact::Held(diagnosis));
+        self.is_held.set(true);
+        Ok(true)
+    }
+
+    /// Whether the status has to name the fault, and has not had the time.
+    pub fn owes_hold(&self) -> bool {
+        self.diagnosis().is_some() && !self.is_held.get()
+    }
+
+    fn diagnosis(&self) -> Option<Diagnosis> {
+        let servers: Vec<&str> = self.bed.servers.iter().map(|host| &*host.name).collect();
+        diagnosis::of(self.judged?, &servers, &self.victims).ok()
+    }
+
+    /// The strength of a fault. If the run judges the status, it is at least `noticeable`: a weaker fault needs no finding.
+    pub fn strength(&mut self, range: RangeInclusive<u64>, noticeable: u64) -> u64 {
+        let least = if self.judged.is_some() { noticeable } else { *range.start() };
+        least + self.random.below(range.end() - least + 1)
     }
 
     /// All servers in random order.
@@ -46,8 +99,11 @@ impl<'a> Injection<'a> {
         Some(self.note(&self.bed.agents[index as usize]))
     }
 
-    /// The host on which the workload `records` has last opened its volumes.
+    /// The host with the volume of the workload `status`, or that on which `records` has last opened its volumes.
     pub fn holder(&self) -> Option<&'a Host> {
+        if self.judged.is_some() {
+            return self.bed.nodes().find(|host| host.name == VOLUME_HOST);
+        }
         let node = self.history.after(0).into_iter().rev().find_map(|entry| match entry.fact {
             Fact::Opened { node, .. } => Some(node),
             _ => None,
@@ -55,7 +111,7 @@ impl<'a> Injection<'a> {
         self.bed.nodes().find(|host| host.name == node)
     }
 
-    /// The holder, or another host, which may be the target of a move. `None` without the workload `records`.
+    /// The holder, or another host, which may be the target of a move. `None` without a holder.
     pub fn volume_host(&mut self) -> Option<&'a Host> {
         let (holder, all) = (self.holder()?, self.bed.nodes().collect::<Vec<_>>());
         let host = all.get(self.random.below(2 * all.len() as u64) as usize).copied().unwrap_or(holder);
@@ -64,6 +120,15 @@ impl<'a> Injection<'a> {
 
     /// Mostly a minority of the servers, often with the leader. Sometimes all of them.
     pub fn victims(&mut self) -> Vec<&'a Host> {
+        self.victims_up_to(self.bed.servers.len())
+    }
+
+    /// The victims of a fault that stops servers. If the run judges the status, one server is left to report it.
+    pub fn stopped(&mut self) -> Vec<&'a Host> {
+        self.victims_up_to(self.bed.servers.len() - usize::from(self.judged.is_some()))
+    }
+
+    fn victims_up_to(&mut self, count_max: usize) -> Vec<&'a Host> {
         let mut servers = self.shuffled();
         if self.random.below(2) == 0 {
             let leader = self.bed.leader();
@@ -72,11 +137,12 @@ impl<'a> Injection<'a> {
         if self.random.below(6) > 0 {
             servers.truncate(servers.len() / 2);
         }
-        servers.into_iter().map(|server| self.note(server)).collect()
+        servers.into_iter().take(count_max).map(|server| self.note(server)).collect()
     }
 
     pub fn note(&mut self, host: &'a Host) -> &'a Host {
         self.notes.push(host.name.clone());
+        self.victims.hosts.push(host.name.clone());
         host
     }
 

@@ -6,7 +6,7 @@ use super::injection::Injection;
 use crate::history::Effect;
 
 pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
-    let victims = injection.victims();
+    let victims = injection.stopped();
     victims.iter().try_for_each(|host| injection.bed.kill(host))?;
     let effect = injection.hold();
     injection.bed.start(&victims).map(|()| effect)

@@ -8,7 +8,7 @@ use crate::testbed::shell::wait;
 
 pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
     let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
-    let victims = injection.victims();
+    let victims = injection.stopped();
     victims.iter().try_for_each(|host| kontiki.script(host, "xfs_io -x -c shutdown server"))?;
     victims.iter().try_for_each(|host| injection.bed.kill(host))?;
     let effect = injection.hold();

@@ -6,6 +6,7 @@ mod address_changed;
 mod agent_killed;
 mod clock;
 mod containerd_killed;
+mod diagnosis;
 mod full_disk;
 mod host;
 mod injection;
@@ -25,11 +26,13 @@ mod transfer;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use tests::random::Random;
 use tokio_util::sync::CancellationToken;
 
+use self::diagnosis::Victims;
 use self::injection::Injection;
+use crate::check::status_names_the_cause::{DELAY_MAX, Episode};
 use crate::history::{Effect, Fact, Outcome, Recorder};
 use crate::plan::{Fault, Plan, Step};
 use crate::testbed::Testbed;
@@ -51,12 +54,39 @@ impl Nemesis<'_> {
     /// Returns when the time of the plan is over and all faults are healed.
     pub fn run(&self) -> Result<()> {
         let began = Instant::now();
+        if self.plan.judges_status() {
+            return self.in_turn(began);
+        }
         let hosts = Mutex::new(());
         let lane = |is_mild| self.lane(began, is_mild, &hosts).inspect_err(|_| self.stop.cancel());
         std::thread::scope(|scope| {
             let mild = scope.spawn(|| lane(true));
             lane(false).and(mild.join().ok().context("a nemesis panicked")?)
         })
+    }
+
+    /// Installs one fault at a time, and waits after its repair until the status is healthy or has had its time.
+    fn in_turn(&self, began: Instant) -> Result<()> {
+        self.sleep_until(began + Duration::from_millis(self.plan.time_ms));
+        for step in self.plan.steps.iter().take_while(|_| !self.stop.is_cancelled()) {
+            self.perform(step).with_context(|| format!("fault {}", step.fault.name()))?;
+            self.await_health();
+            [false, true].into_iter().try_for_each(|is_mild| self.find_crashes(is_mild))?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the end of the last fault's findings, and shows how long the status has taken.
+    fn await_health(&self) {
+        let end = self.history.now() + DELAY_MAX;
+        loop {
+            let is_over = !self.sleep_until(Instant::now() + RESPITE) || self.history.now() > end;
+            let history = self.history.after(0);
+            let Some(episode) = Episode::all(&history).pop() else { return };
+            if is_over || episode.healthy_after().is_some() {
+                return eprintln!("{}", episode.cells().join("  "));
+            }
+        }
     }
 
     /// Mild faults need running hosts, so they share the lock `hosts` with the faults that stop one.
@@ -102,10 +132,23 @@ impl Nemesis<'_> {
         let active = || self.active.lock().expect("no panic while the lock is held");
         let (began, lasts) = (self.history.now(), Duration::from_millis(step.for_ms));
         let Self { bed, history, .. } = *self;
-        let mut injection = Injection { bed, history, random: Random(step.seed), lasts, notes: Vec::new() };
+        let mut injection = Injection {
+            bed,
+            history,
+            random: Random(step.seed),
+            lasts,
+            notes: Vec::new(),
+            judged: self.plan.judges_status().then_some(step.fault),
+            victims: Victims::default(),
+            is_held: false.into(),
+        };
         active().push(step.fault);
         let effect = nemesis(step.fault)(&mut injection)?;
         active().retain(|fault| *fault != step.fault);
+        ensure!(
+            effect == Effect::Skipped || !injection.owes_hold(),
+            "the fault has a diagnosis, but its nemesis has not held it"
+        );
         let fact = Fact::Fault { name: step.fault.name(), detail: injection.notes.join(", "), effect };
         self.history.since(began, Outcome::Ok, fact);
         Ok(())

@@ -19,7 +19,7 @@ pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
     if !Path::new(WIREFILTER).exists() || !Path::new("/dev/net/tun").exists() {
         return Ok(Effect::Skipped);
     }
-    let (host, millis) = (injection.server(), 10 + injection.random.below(91));
+    let (host, millis) = (injection.server(), injection.strength(10..=100, 100));
     injection.notes.push(format!("{millis} ms"));
     let switch = &injection.bed.switch;
     let configure = |words: &str| ip(&format!("-n {switch} {words}"));

@@ -6,7 +6,7 @@ use super::injection::{Injection, sent_by};
 use crate::history::Effect;
 
 pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
-    let (host, percent) = (injection.server(), 5 + injection.random.below(26));
+    let (host, percent) = (injection.server(), injection.strength(5..=30, 30));
     injection.notes.push(format!("{percent} %"));
     let senders = sent_by(injection.bed.nodes().filter(|other| *other != host));
     injection.dropping(&[(host, format!("{senders} numgen random mod 100 < {percent}"))], |injection| {

@@ -56,6 +56,7 @@ fn cut(injection: &mut Injection<'_>, is_cut: impl Fn(usize, usize, usize) -> bo
             servers.iter().enumerate().filter(|(from, _)| *from != to && is_cut(*from, to, count))
         {
             injection.notes.push(format!("{} to {}", sender.name, receiver.name));
+            injection.victims.cuts.push((sender.name.clone(), receiver.name.clone()));
             rules.push((*receiver, packets(sender, is_cut(to, from, count))));
         }
     }

@@ -7,7 +7,7 @@ use super::injection::Injection;
 use crate::history::Effect;
 
 pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
-    let victims = injection.victims();
+    let victims = injection.stopped();
     victims.iter().for_each(|host| injection.bed.signal(host, Signal::SIGSTOP));
     let effect = injection.hold();
     victims.iter().for_each(|host| injection.bed.signal(host, Signal::SIGCONT));

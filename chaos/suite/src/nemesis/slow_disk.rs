@@ -8,7 +8,7 @@ use crate::testbed::local::SYNC;
 
 pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
     let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
-    let (host, millis) = (injection.server(), 20 + injection.random.below(480));
+    let (host, millis) = (injection.server(), injection.strength(20..=499, 250));
     injection.notes.push(format!("{millis} ms"));
     kontiki.set(host, SYNC, &format!("slow {}", millis * 1_000))?;
     let effect = injection.hold();

@@ -6,6 +6,7 @@ mod figures;
 use self::figures::Figures;
 pub use self::figures::volume_operations;
 use crate::check::Verdict;
+use crate::check::status_names_the_cause::Episode;
 use crate::history::{Entry, Fact, SECOND};
 
 /// The number of entries that are shown of a failing window.
@@ -14,7 +15,7 @@ const WINDOW_ENTRIES_MAX: usize = 200;
 /// Rows of cells; the first row is the header.
 type Table = Vec<Vec<String>>;
 
-fn tables(history: &[Entry], verdicts: &[Verdict]) -> [Table; 3] {
+fn tables(history: &[Entry], verdicts: &[Verdict]) -> Vec<Table> {
     let table = |header: &[&str], rows: Table| {
         [vec![header.iter().map(ToString::to_string).collect()], rows].concat()
     };
@@ -26,11 +27,15 @@ fn tables(history: &[Entry], verdicts: &[Verdict]) -> [Table; 3] {
     operations.extend(
         of_volumes.map(|(name, ok, all)| vec![format!("{name} completed"), format!("{ok} of {all}")]),
     );
-    [
+    let mut tables = vec![
         table(&["promise", "verdict", "checked"], promises.collect()),
         table(&["operations", ""], operations),
         table(&["fault", "installed", "skipped", "indeterminate", "of calm rate"], figures.faults()),
-    ]
+    ];
+    let episodes: Table = Episode::all(history).iter().map(Episode::cells).collect();
+    tables
+        .extend((!episodes.is_empty()).then(|| table(&["fault", "named after", "healthy after"], episodes)));
+    tables
 }
 
 pub fn text(history: &[Entry], verdicts: &[Verdict]) -> String {

@@ -107,13 +107,18 @@ impl Kontiki {
         )
     }
 
-    /// Mounts one file system on [`DESTINATION`] of several hosts. `mount` reuses the loop device of an image.
-    pub fn share_destination(&self, hosts: &[Host]) -> Result<()> {
+    /// Mounts a file system on [`DESTINATION`]. The servers of a local cluster write backups to the paths of the machine.
+    pub fn equip_destination(&self) -> Result<()> {
         std::fs::create_dir(self.shared(DESTINATION))?;
         std::fs::File::create(self.shared("destination.disk"))?.set_len(DISK_BYTES)?;
-        self.script(&hosts[0], &format!("{MKFS} ../destination.disk"))?;
-        let mount = format!("mount -o loop ../destination.disk ../{DESTINATION}");
-        hosts.iter().try_for_each(|host| self.script(host, &mount))
+        self.script_on_machine(&format!(
+            "{MKFS} destination.disk && mount -o loop destination.disk {DESTINATION}"
+        ))
+    }
+
+    /// Runs a shell script in the folder of the cluster, outside its hosts.
+    pub fn script_on_machine(&self, script: &str) -> Result<()> {
+        run(Command::new("sh").args(["-c", script]).current_dir(self.folder())).map(drop)
     }
 
     /// Kills all processes of a host that has a disk for volumes. Its disks drop what was not synced, and its volumes are unmounted.
@@ -137,6 +142,11 @@ impl Kontiki {
             script(format!("mount -o loop {image} {directory}"))?;
         }
         Ok(())
+    }
+
+    /// Removes the copies of volumes from a host whose power is cut.
+    pub fn remove_volumes(&self, host: &Host) -> Result<()> {
+        self.script_without_init(host, &format!("mountpoint -q {VOLUMES} && rm -r {VOLUMES}/pvc-*"))
     }
 
     fn script_without_init(&self, host: &Host, script: &str) -> Result<()> {
@@ -171,6 +181,13 @@ impl Kontiki {
         let mut members = list["members"].as_array().context("a list of members")?.iter();
         let member = members.find(|member| member["address"] == format!("{}:6444", of.address));
         Ok(member.and_then(|member| member["role"].as_str()).map(str::to_owned))
+    }
+}
+
+impl Drop for Kontiki {
+    fn drop(&mut self) {
+        // Not every run has this disk. The kernel releases it when the servers have exited.
+        let _ = self.script_on_machine(&format!("umount --lazy {DESTINATION}"));
     }
 }
 

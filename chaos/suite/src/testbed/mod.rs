@@ -74,7 +74,7 @@ impl Testbed {
     /// Gives each host a disk for its volumes, and the servers a common one for backups. No volume may exist yet.
     pub fn add_volume_disks(&self, kontiki: &Kontiki) -> Result<()> {
         self.nodes().try_for_each(|host| self.kill(host).and_then(|()| kontiki.equip_for_volumes(host)))?;
-        kontiki.share_destination(&self.servers)?;
+        kontiki.equip_destination()?;
         self.start(&self.nodes().collect::<Vec<_>>())
     }
 

@@ -15,6 +15,7 @@ mod replicaset;
 mod service;
 mod set;
 mod statefulset;
+mod status;
 mod volume;
 mod watch;
 
@@ -45,6 +46,7 @@ pub enum Workload {
     Backup,
     Volume,
     Records,
+    Status,
 }
 
 impl Workload {
@@ -54,7 +56,7 @@ impl Workload {
 
     /// Whether it needs the real hosts of Kontiki. The simulator and upstream's control plane run the others.
     pub fn needs_hosts(self) -> bool {
-        matches!(self, Self::Backup | Self::Volume | Self::Records)
+        matches!(self, Self::Backup | Self::Volume | Self::Records | Self::Status)
     }
 
     pub fn name(self) -> String {
@@ -73,6 +75,7 @@ impl Workload {
             Self::Quota => quota::prepare(client).await,
             Self::Service => service::prepare(client, nodes).await,
             Self::Records => records::prepare(client, nodes).await,
+            Self::Status => status::prepare(client, nodes).await,
             Self::Set
             | Self::Append
             | Self::Fencing
@@ -99,6 +102,7 @@ impl Workload {
             Self::Finalizer => finalizer::run(client).await,
             Self::Backup => backup::run(client).await,
             Self::Records => records::run(client, nodes).await,
+            Self::Status => status::run(client, nodes).await,
             Self::Volume => drop(join_all((0..2).map(|_| volume::run(client.fork()))).await),
         }
     }
