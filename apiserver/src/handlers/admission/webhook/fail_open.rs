@@ -2,6 +2,7 @@
 
 use super::hook::Hook;
 use crate::handlers::admission::self_repair;
+use crate::remote::Reach;
 use crate::resources::storage::objects::Objects;
 use crate::state::reviewers::Write;
 use access::{groups, users};
@@ -19,7 +20,7 @@ pub(super) fn is_accepted_without(hook: &Hook, write: &Write<'_>, object: &Tree,
     if target.cluster.switches.is_standalone() {
         return false;
     }
-    if self_repair::reports_state(target) {
+    if self_repair::reports_state(target) || founds_copy(write, object) {
         return true;
     }
     let Some((namespace, name)) = hook.client.service() else { return false };
@@ -44,6 +45,21 @@ pub(super) fn is_accepted_without(hook: &Hook, write: &Write<'_>, object: &Tree,
     }
     let object = if object.is_null() { old.unwrap_or(object) } else { object };
     WebhookPods { objects, namespace, selector }.need(write, object)
+}
+
+/// Whether a write gives a copy of a cluster its credentials or its nodes. A copy has the webhooks of its original before it
+/// has a node for their pods.
+fn founds_copy(write: &Write<'_>, object: &Tree) -> bool {
+    let target = &write.target;
+    let is_record =
+        || target.namespace == "kube-system" && tree::str_at(object, "metadata.name").starts_with("kontiki-");
+    target.cluster.reach != Reach::Anywhere
+        && match &*target.kind.stored_as {
+            _ if write.user.name == users::APISERVER => true,
+            "certificatesigningrequests.certificates.k8s.io" => true,
+            "configmaps" => is_record(),
+            _ => false,
+        }
 }
 
 /// The pods that the Service of a webhook selects.
