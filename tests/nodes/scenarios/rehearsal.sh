@@ -1,0 +1,51 @@
+#!/bin/bash
+# `local create --from` beside its original: pods run with the data of their volumes, and reach nothing outside.
+
+copy=${FOLDER##*/}-c backups=$FOLDER/backups
+trap 'code=$?; "$KONTIKI" local delete -q "$copy"; (exit $code) && :; finish' EXIT
+claim() { apply v1 PersistentVolumeClaim "$1, annotations: {${2:-}}" 'spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 32Mi}}}'; }
+contents() { find "$backups" -printf '%p %s %T@\n' | sort; find "$backups" -type f | sort | xargs cksum; }
+of_copy() { kubectl --kubeconfig "${FOLDER%/*}/$copy/kubeconfig" "$@"; }
+
+claim data
+claim cache 'kontiki.local/backup-interval: never'
+site web server-0
+pod shop 'volumeMounts: [{name: data, mountPath: /data}, {name: cache, mountPath: /cache}]' \
+    'volumes: [{name: data, persistentVolumeClaim: {claimName: data}}, {name: cache, persistentVolumeClaim: {claimName: cache}}]'
+runs shop
+kubectl exec shop -- sh -c 'echo rope | tee /data/orders >/cache/orders'
+"$KONTIKI" backup create "$backups" >/dev/null
+"$KONTIKI" backup export-keys keys >/dev/null
+kubectl exec shop -- sh -c 'echo sail >>/data/orders'
+before=$(contents)
+
+create=("$KONTIKI" local create "$copy" --offline --from "$backups" --keys keys --image "$CACHE/images/busybox.tar")
+"${create[@]}" >/dev/null 2>report
+shows '*cache in default starts without its data*default/data is restored on server-0*' cat report
+shows '*exists*never replaces*' ends 7 "${create[@]}"
+shows 'rope' of_copy exec shop -- cat /data/orders
+shows '0' of_copy exec shop -- sh -c 'ls /cache | wc -l'
+web=$(field service/web .spec.clusterIP)
+shows "*$web*" of_copy exec shop -- nslookup web.default.svc.cluster.local
+shows 'web' of_copy exec shop -- timeout 2 wget -qO- "$web"
+shows 'gone' sh -c "test -e '${FOLDER%/*}/$copy/server-0/server/restored.json' || echo gone"
+
+# The way out of the copy is simulated by a further address in the namespace of its switch.
+switch=kontiki-$copy
+ip -n "$switch" address add 192.0.2.1/32 dev lo
+ip -n "$switch-server-0" route add default via 172.30.0.254
+nsenter "--net=/run/netns/$switch" busybox httpd -f -p 192.0.2.1:80 -h "$FOLDER" &
+echo outside >index.html
+shows 'outside' nsenter "--net=/run/netns/$switch-server-0" curl -s --noproxy '*' -m 2 192.0.2.1
+shows '*No route to host*' of_copy exec shop -- timeout 2 wget -qO- 192.0.2.1
+shows '*is a copy*network of its host*' of_copy run bypass --image busybox:1.36 --overrides '{"spec": {"hostNetwork": true}}'
+"$KONTIKI" local stop -q "$copy"
+"$KONTIKI" local start -q "$copy" --allow-egress >/dev/null
+ip -n "$switch-server-0" route replace default via 172.30.0.254
+shows 'outside' of_copy exec shop -- timeout 2 wget -qO- 192.0.2.1
+
+shows '*is a copy*' ends 7 "$KONTIKI" backup create "$backups" --name "$copy"
+of_copy exec shop -- sh -c 'echo oar >/data/orders'
+of_copy delete pod/shop pvc/data >/dev/null
+test "$(kubectl exec shop -- cat /data/orders | xargs)" = 'rope sail'
+test "$(contents)" = "$before"
