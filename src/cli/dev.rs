@@ -26,7 +26,7 @@ use crate::compose::{Access, Administrator, Audit, DevOptions, Extras, Server, S
 
 pub use assets::named as test_program;
 
-/// The variable for `--nodes`, which the programs for envtest also read.
+/// The variable with the number of simulated nodes for the programs of envtest.
 const NODES: &str = "KONTIKI_DEV_NODES";
 
 /// Flags of `kontiki dev`.
@@ -45,7 +45,7 @@ pub(super) struct Dev {
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
     /// Number of simulated nodes, up to 5000. Pods on them become Ready, and no container runs.
-    #[arg(long, env = NODES, value_name = "N", value_parser = node_count, conflicts_with = "no_controllers")]
+    #[arg(long, value_name = "N", value_parser = node_count, conflicts_with = "no_controllers")]
     nodes: Option<u32>,
     /// Start without the key of stored Secrets (encryption.key). They can then only be listed and deleted.
     #[arg(long)]

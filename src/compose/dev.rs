@@ -17,7 +17,7 @@ use super::{Server, ServerConfig};
 /// Longest time for which the first write of a client waits for the objects of a new cluster.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
 /// Time for the nodes to become ready, and the further time for each of them.
-const NODES_WAIT: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(100));
+const NODES_WAIT: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(500));
 const LEASES: &str = "leases.coordination.k8s.io";
 
 /// The options of a server for tests. Only such a server saves states.

@@ -152,8 +152,9 @@ pub(super) fn run() -> Result<(), Failure> {
         words.remove(1);
     }
     tracing_subscriber::fmt().with_env_filter("warn").with_writer(std::io::stderr).with_ansi(false).init();
+    // envtest calls the program with --help first, which must succeed whatever the variable says.
     let nodes = nodes(std::env::var(NODES).ok().as_deref(), is_exact);
-    let (described, nodes) = match nodes.and_then(|nodes| Ok((describe(&words, is_exact)?, nodes))) {
+    let (described, nodes) = match describe(&words, is_exact).and_then(|described| Ok((described, nodes?))) {
         Err(failure) if is_log_discarded() => (refusing(&words, &failure).ok_or(failure)?, None),
         described => described?,
     };

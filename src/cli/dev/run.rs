@@ -31,7 +31,7 @@ pub(super) struct Run {
     #[arg(long, value_name = "DIR")]
     crds: Vec<PathBuf>,
     /// Number of simulated nodes, up to 5000, also for the clusters that the command starts with envtest.
-    #[arg(long, env = NODES, value_name = "N", value_parser = node_count)]
+    #[arg(long, value_name = "N", value_parser = node_count)]
     nodes: Option<u32>,
     /// The command. It gets the variables KUBECONFIG and KUBEBUILDER_ASSETS.
     #[arg(last = true, required = true, value_name = "CMD")]
