@@ -2,6 +2,9 @@
 //! dashboards of kubernetes-mixin use.
 
 mod assets;
+mod nodes;
+mod session;
+mod states;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -72,6 +72,7 @@ var checks = []check{
 	{"watch-list", watchListStreams, false},
 	{"watch-selectors", watchSelectors, false},
 	{"leader-election", leaderElection, false},
+	{"informers-reset", informersFollowAReset, true},
 	{"informers-restart", informersResume, true},
 	{"retry-watcher-restart", retryWatcherResumes, true},
 	{"compacted", compactedListsAgain, true},
