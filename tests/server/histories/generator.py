@@ -102,7 +102,8 @@ class Generator:
         # An object that has changed since the beginning is more likely to differ.
         changed = [key for key in keys if story.world.log[key][-1].revision > story.marks[self.first]] or keys
         gone = [key for key in keys if key not in story.world.objects]
-        live = [key for key in changed if is_live(story.world.objects.get(key))]
+        # Most fields of a pod are immutable.
+        live = [key for key in changed if is_live(story.world.objects.get(key)) and key.resource != PODS]
         verb = self.pick('restore', 'restore', 'restore', *['undelete'] * 3 * bool(gone), *['revert'] * 2 * bool(live))
         key = self.pick(*{'restore': changed, 'undelete': gone, 'revert': live}[verb])
         if verb != 'revert' and self.chance(0.85 if whole not in story.world.objects else 0.5 * (verb == 'restore')):
@@ -311,7 +312,7 @@ class Generator:
         steps = self.story.steps
 
         def upgrade():
-            for step in ('add_version', 'migrate', 'drop_version')[: self.pick(1, 2, 3, 3, 3)]:
+            for step in ('add_version', 'migrate', 'drop_version')[: self.pick(1, 2, 3, 3, 3, 3)]:
                 self.do(step)
             self.story.check_lists()
 
@@ -321,4 +322,4 @@ class Generator:
                 self.begin_definitions(self.pick(*VERSIONS[:2]))
 
         remove = [lambda: self.remove(steps.widgets, 'widget', lambda: self.do('put_widget'))] * 3
-        self.either(*[upgrade] * 4, *remove, lambda: self.do('put_widget'), reinstall)
+        self.either(*[upgrade] * 6, *remove, lambda: self.do('put_widget'), reinstall)

@@ -59,6 +59,7 @@ OUTCOMES = [
     *(f'{verb} with a workload that runs' for verb in VERBS),
     *(f'effect {effect}' for effect in ('returns', 'changes', 'goes', 'stays')),
     *(f'warning: {kind}' for kind in WORDS),
+    'advice followed',
     'dry run compared',
     'event kept',
     'finished run repeated',
@@ -107,11 +108,31 @@ class Case:
 
     def lasting_faults(self):
         """Raises a fault that has happened, and returns those that the controllers may still repair."""
-        checks = (self.selection, self.returned, self.repetitions, self.unannounced, self.omitted, self.owners)
+        checks = (
+            self.selection,
+            self.returned,
+            self.repetitions,
+            self.unannounced,
+            self.omitted,
+            self.owners,
+            self.untrue,
+        )
         for check in checks:
             for fault in check():
                 raise fault
-        return [*self.removed(), *self.addresses(), *self.claims(), *self.workloads(), *self.tokens()]
+        return [
+            *self.removed(),
+            *self.addresses(),
+            *self.claims(),
+            *self.stopped(self.expected_workloads()),
+            *self.tokens(),
+        ]
+
+    def take_advice(self):
+        """Returns the pods that the user should delete, and forgets these warnings."""
+        advice = [re.search(r'kubectl delete pod -n (\S+) (\S+)', text) for _, text in self.said]
+        self.said = [said for said, found in zip(self.said, advice, strict=True) if not found]
+        return [Key(PODS, *found.groups()) for found in advice if found]
 
     def check_events(self):
         # The events of a namespace go with it.
@@ -175,6 +196,7 @@ class Case:
                 continue
             trees = [tree for tree in (*self.trees(key), self.then(key)) if tree]
             belongs = any(target in ancestors(self.before | {key: tree}, key) for tree in trees)
+            belongs |= key.resource in UNREAD and key.name.split('-')[0] == target.name
             is_claim = target.resource == SETS and key.name.startswith(f'data-{target.name}-')
             is_token = target.resource == ACCOUNTS and any(tree.get('type') == TOKEN_TYPE for tree in trees)
             if not (belongs or is_claim or is_token):
@@ -279,6 +301,14 @@ class Case:
             if is_orphan and key in self.story.steps.own and not self.is_said('without owners', key):
                 yield Fault('owner', f'{key} has lost its owners without a warning')
 
+    def untrue(self):
+        """A warning that is false would excuse a fault."""
+        for subject, text in self.said:
+            for resource, name in re.findall(r'needs (\S+)/(\S+), which does not exist', text):
+                key = key_in(self.namespace, resource, name)
+                if is_live(self.now.get(key)) and (key in self.restored or not self.happened(key)):
+                    yield Fault('report', f'{subject} is said to lack {key}, which exists')
+
     # Faults that the controllers may still repair
 
     def removed(self):
@@ -342,8 +372,8 @@ class Case:
         is_complete = is_live(then) and is_seen and ready == updated == at(then, 'spec.replicas', 1)
         return is_complete and all(is_live(self.then(need)) for need in needs(key, then))
 
-    def workloads(self):
-        for key in self.expected_workloads():
+    def stopped(self, workloads):
+        for key in workloads:
             if not is_running(self.now, key) and not self.is_stuck_with_warning(key):
                 pods = [
                     f'{pod.name} {content(pod, tree)["image"]} {at(tree, "status.phase")}'

@@ -11,6 +11,7 @@ import socket
 import ssl
 import subprocess
 import tempfile
+import threading
 import time
 
 import cluster
@@ -23,6 +24,8 @@ FLAGS = (
 )
 # Only a server that hangs reaches this limit.
 SECONDS_MAX = 180
+# The servers that run, and the lock for starting one.
+SERVERS, STARTING = set(), threading.Lock()
 
 
 class Fault(Exception):
@@ -33,15 +36,24 @@ class Fault(Exception):
         self.kind = kind
 
 
+@atexit.register
+def stop_servers():
+    # The lock is never released, so that no other thread starts a server after this.
+    STARTING.acquire()
+    for server in list(SERVERS):
+        server.stop()
+
+
 class Server:
     def __init__(self):
-        self.folder = tempfile.mkdtemp(prefix='kontiki-histories-')
-        self.kubeconfig, self.connection = f'{self.folder}/kubeconfig', None
-        files = ['--data-dir', f'{self.folder}/data', '--kubeconfig', self.kubeconfig]
-        with open(f'{self.folder}/log', 'wb') as log:
-            command = [cluster.program(), 'server', *FLAGS.split(), *files]
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        atexit.register(self.stop)
+        with STARTING:
+            self.folder = tempfile.mkdtemp(prefix='kontiki-histories-')
+            self.kubeconfig, self.connection = f'{self.folder}/kubeconfig', None
+            files = ['--data-dir', f'{self.folder}/data', '--kubeconfig', self.kubeconfig]
+            with open(f'{self.folder}/log', 'wb') as log:
+                command = [cluster.program(), 'server', *FLAGS.split(), *files]
+                self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            SERVERS.add(self)
         wait.until(lambda: os.path.exists(self.kubeconfig) or self.process.poll() is not None, SECONDS_MAX, self.log)
         assert self.process.poll() is None, f'the server has exited:\n{self.log()}'
         self.connect()
@@ -53,9 +65,9 @@ class Server:
         wait.until(self.has_backup, SECONDS_MAX, self.log)
 
     def stop(self):
-        atexit.unregister(self.stop)
         self.process.kill()
         self.process.wait()
+        SERVERS.discard(self)
         if self.connection:
             self.connection.close()
         shutil.rmtree(self.folder, ignore_errors=True)

@@ -114,9 +114,20 @@ class Story:
             raise Fault('token', f'{self.steps.tokens[token]} was revoked, and is accepted again')
         self.counts.update(case.outcomes(bool(refused)))
         self.node.finished -= case.repeated_runs()
+        self.follow_advice(case)
         self.lines.append('    settled')
         self.mark()
         return report
+
+    def follow_advice(self, case):
+        """Deletes the pods that the warnings name for that. Their workloads then have no excuse."""
+        if pods := case.take_advice():
+            self.lines.append(f'    as advised: delete {" ".join(map(str, pods))}')
+            self.counts['advice followed'] += 1
+            workloads = list(case.expected_workloads())
+            for key in pods:
+                self.steps.delete(key)
+            self.settle(further=lambda: list(case.stopped(workloads)))
 
     def refused_tokens(self, tokens):
         return {token for token in tokens if not self.steps.is_accepted(token)}
