@@ -55,7 +55,10 @@ impl Get {
             let query = [("at", &*self.at.to_string()), ("labelSelector", &self.selector)];
             let body = api.send(&target.path(), &query, accept, None).await?;
             answer(&match self.output {
-                Format::Yaml => String::from_utf8_lossy(&body).trim_end().to_owned(),
+                // Further white space at the end belongs to the last value.
+                Format::Yaml => {
+                    String::from_utf8_lossy(body.strip_suffix(b"\n").unwrap_or(&body)).into_owned()
+                }
                 Format::Json => format!("{:#}", parse(&body)?),
                 _ => self.rows(&parse(&body)?, self.all_namespaces && target.resource.namespaced),
             })

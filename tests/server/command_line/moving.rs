@@ -1,6 +1,8 @@
 //! A cluster is moved in and out: `kontiki import`, `export`, `apply --atomic` with copies, and `kubeconfig create`. No program
 //! of upstream's control plane runs here; tests/upstream/swap/moving.sh has those.
 
+mod content;
+
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 

@@ -20,8 +20,7 @@ pub(super) fn json(json: &[u8]) -> serde_json::Result<Vec<u8>> {
 
 /// Returns YAML.
 pub(super) fn yaml(json: &[u8]) -> serde_json::Result<Vec<u8>> {
-    let mut members = Vec::from_iter(members(json)?);
-    members.sort_by(|(a, _), (b, _)| yaml::key_order(a, b));
+    let members = yaml::sorted(Vec::from_iter(members(json)?), &|(key, _)| key);
     let mut out = String::new();
     for (key, member) in members {
         match member {

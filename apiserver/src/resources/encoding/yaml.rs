@@ -12,6 +12,9 @@ const WIDTH: usize = 80;
 /// The factor by which indentation may lengthen a string. Beyond it, the string is written in one line.
 const GROWTH_MAX: usize = 8;
 
+/// Parsers look for the colon of a key only within 1,024 characters. A longer key needs the explicit form.
+const KEY_BYTES_MAX: usize = 1000;
+
 /// Encodes a document.
 pub fn encode(tree: &Tree) -> String {
     let mut out = String::new();
@@ -27,13 +30,17 @@ pub fn encode(tree: &Tree) -> String {
 }
 
 fn write_map(out: &mut String, map: &json_tree::Map, indent: usize) {
-    let mut entries: Vec<_> = map.iter().collect();
-    entries.sort_by(|a, b| key_order(a.0, b.0));
-    for (index, (key, value)) in entries.into_iter().enumerate() {
+    for (index, (key, value)) in sorted(map.iter().collect(), &|(key, _)| key).into_iter().enumerate() {
         if index > 0 {
             push_indent(out, indent);
         }
+        let start = out.len();
         write_text(out, key, indent, true);
+        if out.len() - start > KEY_BYTES_MAX {
+            out.insert_str(start, "? ");
+            out.push('\n');
+            push_indent(out, indent);
+        }
         out.push(':');
         write_value(out, value, indent);
     }
@@ -99,7 +106,7 @@ fn write_text(out: &mut String, text: &str, indent: usize, is_key: bool) {
     if !is_key
         && text.contains('\n')
         && text.chars().all(|c| c == '\n' || c == '\t' || is_printable(c))
-        && !text.starts_with([' ', '\n'])
+        && !text.starts_with([' ', '\n', '\t'])
     {
         return write_literal(out, text, indent);
     }
@@ -178,18 +185,38 @@ fn write_double_quoted(out: &mut String, text: &str) {
 }
 
 fn is_printable(c: char) -> bool {
-    !(c.is_control() || c == '\u{feff}' || ('\u{2028}'..='\u{2029}').contains(&c))
+    !(c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}'))
 }
 
 /// Whether a YAML parser could read the text as another type than a string.
 fn is_ambiguous(text: &str) -> bool {
-    const WORDS: [&str; 12] = ["", "~", "null", "true", "false", "y", "n", "yes", "no", "on", "off", "<<"];
+    const WORDS: [&str; 13] =
+        ["", "~", "null", "true", "false", "y", "n", "yes", "no", "on", "off", "<<", "="];
     let lower = text.to_ascii_lowercase();
-    WORDS.contains(&lower.as_str()) || looks_numeric(text) || looks_like_time(text)
+    WORDS.contains(&lower.as_str()) || looks_numeric(&lower) || looks_like_time(text) || is_sexagesimal(text)
 }
 
+/// YAML 1.1 reads `12:30` as a number.
+fn is_sexagesimal(text: &str) -> bool {
+    let Some((first, rest)) = text.strip_prefix(['+', '-']).unwrap_or(text).split_once(':') else {
+        return false;
+    };
+    let (rest, fraction) = rest.split_once('.').unwrap_or((rest, ""));
+    let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
+    first.starts_with(|c: char| c.is_ascii_digit())
+        && is_digits(first)
+        && is_digits(fraction)
+        && rest.split(':').all(|part| matches!(part.as_bytes(), [b'0'..=b'9'] | [b'0'..=b'5', b'0'..=b'9']))
+}
+
+/// Takes a text in lower case.
 fn looks_numeric(text: &str) -> bool {
     let body = text.strip_prefix(['+', '-']).unwrap_or(text).replace('_', "");
+    // Go's parser accepts a sign after this prefix.
+    let body = body
+        .strip_prefix("0b-")
+        .or(body.strip_prefix("0b+"))
+        .map_or(body.clone(), |rest| format!("0b{rest}"));
     let radix = |prefix: &str, ok: fn(char) -> bool| {
         body.strip_prefix(prefix).is_some_and(|digits| !digits.is_empty() && digits.chars().all(ok))
     };
@@ -199,7 +226,7 @@ fn looks_numeric(text: &str) -> bool {
     {
         return true;
     }
-    if matches!(body.to_ascii_lowercase().as_str(), ".inf" | ".nan") {
+    if matches!(body.as_str(), ".inf" | ".nan") {
         return true;
     }
     let starts = body.starts_with(|c: char| c.is_ascii_digit() || c == '.');
@@ -235,8 +262,24 @@ fn is_plain(text: &str) -> bool {
     !unsafe_pair && !text.starts_with("---") && !text.starts_with("...")
 }
 
+/// Sorts by [`key_order`]. That order has circles, for which the sort of the standard library may panic.
+pub(super) fn sorted<T>(mut items: Vec<T>, key: &dyn Fn(&T) -> &str) -> Vec<T> {
+    if items.is_sorted_by(|a, b| key_order(key(a), key(b)).is_le()) {
+        return items;
+    }
+    let mut right = sorted(items.split_off(items.len() / 2), key).into_iter().peekable();
+    let mut merged = Vec::with_capacity(items.len() + right.len());
+    for item in sorted(items, key) {
+        merged
+            .extend(std::iter::from_fn(|| right.next_if(|other| key_order(key(other), key(&item)).is_lt())));
+        merged.push(item);
+    }
+    merged.extend(right);
+    merged
+}
+
 /// Natural order of keys: numbers by value, letters after other characters.
-pub(super) fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
+fn key_order(a: &str, b: &str) -> std::cmp::Ordering {
     let (a_chars, b_chars): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let mut digits = false;
     for at in 0..a_chars.len().min(b_chars.len()) {
