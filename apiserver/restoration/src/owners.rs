@@ -70,6 +70,9 @@ impl Planner<'_> {
                 None => gone.push(format!("{} {}", str_at(reference, "kind"), str_at(reference, "name"))),
             }
         }
+        if kept.is_empty() && !gone.is_empty() {
+            kept.extend(present.iter().filter_map(|reference| self.corrected(reference, &key.namespace)));
+        }
         if !gone.is_empty() {
             self.remark(key, format!("comes back without its owners that are gone: {}", gone.join(", ")));
         }

@@ -27,7 +27,7 @@ const BOUND: [&str; 9] = [
 pub(crate) const DERIVED: [&str; 5] = [PODS, REPLICA_SETS, REVISIONS, SLICES, JOBS];
 /// The resources whose content a controller cannot create again: data, and the passwords and settings that belong to it.
 const STATEFUL: [&str; 3] = [CLAIMS, SECRETS, CONFIG_MAPS];
-const LAST_ROUND: usize = 2;
+const LAST_ROUND: usize = 3;
 
 /// Whether an undelete of its namespace leaves an object to its controller, which creates it again.
 pub fn is_recreated(resource: &str, object: &Value) -> bool {
@@ -109,13 +109,17 @@ impl Planner<'_> {
             return self.uid_after(&Key::new(SERVICES, key.namespace.clone(), key.name.clone())).is_some();
         }
         let object = (!stored.owners.is_empty()).then(|| (then.open)(stored)).flatten().unwrap_or_default();
+        // The claim or the lock of a pod ends with that pod. Without its owner, it would block the next one.
+        let references = list_at(&object, "metadata.ownerReferences");
+        if !references.is_empty() && references.iter().all(|owner| owner["kind"] == "Pod") && then.has(key) {
+            return self.is_orphan(key, &object);
+        }
         let Some(reference) = controller(&object) else { return false };
         let owner = self.living_owner(reference, &key.namespace);
         let survives = owner.as_ref().is_some_and(|owner| now.has(owner) && !self.goes(owner));
         let resource = &*key.resource;
         match way {
-            // The claim of a pod ends with that pod. Any other claim would come back empty if it were left to its controller.
-            _ if reference["kind"] == "Pod" && !now.has(key) => owner.is_none(),
+            // A claim would come back empty if it were left to its controller.
             Way::Undelete => is_recreated(resource, &object) || (resource != CLAIMS && owner.is_none()),
             _ if !DERIVED.contains(&resource) => false,
             // The Job of an operator is its work, and not a record that it can derive again.
@@ -194,12 +198,13 @@ impl Planner<'_> {
     }
 }
 
-/// Workloads come before what is derived from them, and pods before their claims.
+/// Pods come before their locks and claims, and workloads before what else is derived from them.
 fn round_of(key: &Key) -> usize {
     match &*key.resource {
-        resource if DERIVED.contains(&resource) => 1,
+        PODS => 0,
+        resource if DERIVED.contains(&resource) => 2,
         resource if STATEFUL.contains(&resource) => LAST_ROUND,
-        "endpoints" | "resourceclaims.resource.k8s.io" => LAST_ROUND,
-        _ => 0,
+        "endpoints" => LAST_ROUND,
+        _ => 1,
     }
 }

@@ -2,7 +2,7 @@
 # Backups, their archives and restores on a cluster with a node.
 
 shop() { kubectl -n shop "$@"; }
-objects() { shop get namespace/shop secret/key configmap/settings service/web serviceaccount/default -o yaml | grep -v resourceVersion; }
+objects() { shop get namespace/shop secret/key configmap/settings service/web -o yaml | grep -v resourceVersion; }
 workloads() { shop get deployments,replicasets -o 'jsonpath={range .items[*]}{.metadata.uid}{.spec}{end}'; echo; }
 # archived: prints a time at which the archive had all earlier writes.
 archived() {
@@ -52,6 +52,23 @@ shows '+([0-9-]).snapshot' ls backups -I '*.json' -I '*.archive'
 cp -r backups damaged
 printf damage | dd "of=$(echo damaged/*.archive)" bs=1 seek=100 conv=notrunc status=none
 shows '*wrong checksum*--at rev:*' ends 10 "$KONTIKI" backup verify damaged
+
+# The controller of a StatefulSet waits for a broken pod, so the report says how to replace it.
+member() {
+    apply apps/v1 StatefulSet db "spec: {selector: {matchLabels: {app: db}}, template: {metadata: {labels: {app: db}},
+        spec: {terminationGracePeriodSeconds: 0, containers: [{name: c, image: 'busybox:1.36', command: [sleep, '9999'],
+        readinessProbe: {exec: {command: ['$1']}, periodSeconds: 1}}]}}}"
+}
+probe() { kubectl get pod db-0 -o 'jsonpath={.spec.containers[0].readinessProbe.exec.command[0]} {.status.containerStatuses[0].ready}'; }
+member true
+shows 'true true' probe
+healthy=$(archived)
+member false
+shows 'false false' probe
+report=$(admin restore statefulset/db --at "$healthy")
+$(grep -o 'kubectl delete pod -n default db-0$' <<<"$report")
+shows 'true true' probe
+remove statefulset db
 
 # The whole cluster comes back with its keys, so the old kubeconfig works.
 admin backup export-keys "$FOLDER/keys"

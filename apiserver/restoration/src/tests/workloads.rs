@@ -88,6 +88,20 @@ fn a_pod_begins_anew_or_is_left_to_its_controller() {
 }
 
 #[test]
+fn the_lock_of_a_pod_does_not_outlive_it() {
+    let lock = |pod: &str| {
+        let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": pod, "uid": pod}]);
+        object(&format!("configmaps/lock {pod}-lock"), json!({"metadata": {"ownerReferences": owners}}))
+    };
+    run(Way::Restore, "*", &[lock("a")], &[lock("b"), plain("pods/b b")])
+        .is(&["= configmaps/lock", "= pods/b"]);
+    for way in [Way::Restore, Way::Undelete] {
+        run(way, "*", &[lock("a")], &[]).is(&[]);
+        run(way, "*", &[lock("a"), plain("pods/a a")], &[]).is(&["+ configmaps/lock", "+ pods/a"]);
+    }
+}
+
+#[test]
 fn a_deployment_rolls_back_by_its_controller() {
     let deployment = |image: &str, generation: u8| {
         let status = json!({"observedGeneration": generation, "readyReplicas": 1, "collisionCount": 1});

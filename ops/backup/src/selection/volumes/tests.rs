@@ -167,8 +167,11 @@ fn operations_and_the_password_of_backups_are_not_rolled_back() {
             json!({"data": {"record": phase}}),
         )
     };
-    let password =
-        |text: &str| (Key::new("secrets", "kube-system", volume_backups::SECRET), json!({"data": text}));
+    let password = |text: &str| {
+        let metadata = json!({"namespace": "kube-system", "name": volume_backups::SECRET, "uid": "p"});
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {text: ""}});
+        (Key::new("secrets", "kube-system", volume_backups::SECRET), secret)
+    };
     let selection = Selection { namespace: "kube-system".into(), object: None, with_data: false };
     let written = |then: &[Stored], now: &[Stored]| {
         plan(&selection, then, now).expect("a plan").transaction.operations.len()
