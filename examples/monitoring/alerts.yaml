@@ -116,3 +116,25 @@ groups:
     annotations:
       summary: The servers have run different versions for four hours.
       description: Finish the upgrade or go back. `kontiki upgrade status` shows the version of each server.
+  # Each server exports the findings of the whole cluster. docs/reference/findings.md explains their names.
+  - alert: KontikiFindingCritical
+    expr: max without(instance) (kontiki_finding{severity="critical"}) == 1
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.name }} {{ $labels.subject }}"
+      description: "`kontiki status` shows the cause and the next step."
+  - alert: KontikiFindingWarning
+    expr: max without(instance) (kontiki_finding{severity="warning"}) == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.name }} {{ $labels.subject }}"
+      description: "`kontiki status` shows the cause and the next step."
+  - alert: KontikiHealthNotEvaluated
+    expr: kontiki_health{health="unknown"} == 1 unless ignoring(health, severity) kontiki_findings{severity="warning"} > 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} does not evaluate the health of the cluster."
+      description: Run `kontiki status` there, and see its log.

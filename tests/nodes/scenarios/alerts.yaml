@@ -121,6 +121,32 @@ tests:
     exp_samples: [{labels: '{alertname="KontikiVersionSkew"}', value: 1}]
 - interval: 1m
   input_series:
+  - {series: 'kontiki_finding{instance="a",name="DiskFull",severity="critical",subject="server/a"}', values: '1x30'}
+  - {series: 'kontiki_finding{instance="b",name="DiskFull",severity="critical",subject="server/a"}', values: '1x30'}
+  - {series: 'kontiki_finding{name="NoRecentBackup",severity="info"}', values: '1x30'}
+  promql_expr_test:
+  - expr: count by(alertname) (ALERTS{alertstate="firing"})
+    eval_time: 10m
+    exp_samples: [{labels: '{alertname="KontikiFindingCritical"}', value: 1}]
+- interval: 1m
+  input_series:
+  - {series: 'kontiki_finding{name="ServerNotChecked",severity="warning",subject="server/a"}', values: '1x30'}
+  - {series: 'kontiki_findings{severity="warning"}', values: '1x30'}
+  - {series: 'kontiki_health{health="unknown"}', values: '1x30'}
+  promql_expr_test:
+  - expr: count by(alertname) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples: [{labels: '{alertname="KontikiFindingWarning"}', value: 1}]
+- interval: 1m
+  input_series:
+  - {series: 'kontiki_findings{severity="warning"}', values: '0x30'}
+  - {series: 'kontiki_health{health="unknown"}', values: '1x30'}
+  promql_expr_test:
+  - expr: count by(alertname) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples: [{labels: '{alertname="KontikiHealthNotEvaluated"}', value: 1}]
+- interval: 1m
+  input_series:
   - {series: 'kontiki_failure_tolerance', values: '0x30'}
   - {series: 'kontiki_members{state="unreachable"}', values: '0x30'}
   - {series: 'kontiki_store_history_seconds', values: '0+60x30'}

@@ -44,6 +44,7 @@ done
 
 # Every metric that an alert or a panel reads exists on some server.
 "$KONTIKI" monitoring export monitoring
+shows '*kontiki_finding{*' outside kubectl --server https://172.30.0.1:6443 get --raw /metrics
 for host in 1 2 3; do outside kubectl --server "https://172.30.0.$host:6443" get --raw /metrics >"metrics-$host"; done
 for name in $(grep -ohE 'kontiki_[a-z_]+' monitoring/* | sort -u); do grep -q "^${name}[ {]" metrics-? || { echo "no metric $name" >&2; false; }; done
 if has promtool; then
