@@ -154,15 +154,18 @@ export async function stream(path, signal, receive) {
 }
 
 /**
- * Calls `step` until the signal ends, and not while the tab is hidden. The pause grows with the time of a step, up to ten times
- * `seconds`, so that an open page does not keep a large cluster busy.
- * @type {(signal: AbortSignal, seconds: number, step: () => Promise<unknown>, fail: (error: RequestError) => void) => Promise<void>}
+ * Calls `step` until the signal ends, and not while the tab is hidden. The pause grows with the time of a step, up to
+ * `secondsMax`, so that an open page does not keep a large cluster busy.
+ * @param {AbortSignal} signal
+ * @param {number} seconds
+ * @param {() => Promise<unknown>} step
+ * @param {(error: RequestError) => void} fail
  */
-export async function repeat(signal, seconds, step, fail) {
+export async function repeat(signal, seconds, step, fail, secondsMax = 10 * seconds) {
   while (!signal.aborted) {
     const began = performance.now();
     if (!document.hidden) await step().catch((error) => signal.aborted || fail(error));
-    const pause = Math.max(seconds * 1000, 10 * Math.min(performance.now() - began, seconds * 1000));
+    const pause = Math.max(seconds * 1000, Math.min(10 * (performance.now() - began), secondsMax * 1000));
     await new Promise((wake) => setTimeout(wake, document.hidden ? 500 : pause));
   }
 }

@@ -12,6 +12,8 @@ const NO_OBJECTS = ["server", "check", "user", "webhook", "manifest", "rotation"
 const FINDINGS_MAX = 15;
 /** The server gives up its own checks earlier. */
 const STATUS_SECONDS_MAX = 25;
+/** A slow answer must not leave an old health on the page for long. */
+const PAUSE_SECONDS_MAX = 10;
 
 /** @type {View} */
 export async function overview(body, parameters, signal) {
@@ -37,7 +39,7 @@ export async function overview(body, parameters, signal) {
   }, (error) => {
     heading.replaceChildren(headline({}));
     details.replaceChildren(card("The status cannot be loaded", problem(error), h("p", {}, "On a server, try ", code("kontiki status"), ".")));
-  });
+  }, PAUSE_SECONDS_MAX);
 }
 
 /** @param {Json} status */

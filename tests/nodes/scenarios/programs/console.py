@@ -140,9 +140,11 @@ with tempfile.TemporaryDirectory() as folder, browser.started() as page:
     os.environ["KUBECONFIG"] = "config"
     provider = issuer.Issuer()
     with server("--ui-oidc-client-id=page", "--ui-oidc-client-secret-file=secret") as link:
-        fill()
         page.open(link)
         page.sees("The cluster is healthy")
+        fill()
+        # The page keeps the list of resources for a while.
+        page.open(link.split("#")[0])
         assert {text: page.run(DRAW, text) for text in SCREENS} == SCREENS
         lists(page)
         daily.work(page, PODS)

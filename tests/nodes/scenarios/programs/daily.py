@@ -86,6 +86,7 @@ def workloads(page, pods):
 
 
 def edit(page):
+    kubectl("label", "namespace", "work", "pod-security.kubernetes.io/warn=baseline")
     open_editor(page, "deployments.apps", "late")
     page.sees("Switch on Edit first")
     assert page.run("return document.querySelector('#review').disabled")
@@ -99,6 +100,10 @@ def edit(page):
     review(page, "replicas: -2", "replicas: [2")
     page.sees("yaml: line")
     review(page, "replicas: [2", "replicas: 2")
+    page.sees("The dry run has passed")
+    review(page, "dnsPolicy:", "hostPID: true\n      dnsPolicy:")
+    page.sees('would violate PodSecurity "baseline:latest"')
+    review(page, "hostPID: true\n      dnsPolicy:", "dnsPolicy:")
     view(page, "edit", "The dry run has passed", "-   replicas: 1", "+   replicas: 2")
     assert stored("deployment/late")["spec"]["replicas"] == 1
 
@@ -220,8 +225,21 @@ def warnings(page):
     assert stored("configmap/owned")["data"] == {"mode": "second"}
 
 
+def deletion(page):
+    kubectl("delete", "deployment", "late", "--cascade=foreground", "--wait=false")
+    go(page, "timeline?namespace=work&resource=deployments.apps&name=late")
+    page.sees("deletion requested", "kubectl (kubernetes-admin)")
+    kubectl("wait", "--for=delete", "deployment/late", "--timeout=150s")
+    go(page, "timeline?namespace=work&all=true")
+    view(page, "deletion", "deleted with deployments.apps work/late", "written by")
+
+
 def status(page):
     go(page, "overview")
+    # The nodes have no agents.
+    view(page, "many-findings", "The cluster is degraded", "warning", "node/node-00", "Page 1 of")
+    page.run(FAKE_STATUS, json.dumps({"health": "healthy", "members": [], "findings": []}), 200)
+    go(page, "overview?healthy")
     page.sees("The cluster is healthy")
     # Selected text does not keep the old health on the page.
     page.run("getSelection().selectAllChildren(document.querySelector('h1'))")
@@ -241,6 +259,7 @@ def status(page):
 
 def as_tenant(page):
     kubectl("create", "serviceaccount", "tenant")
+    kubectl("create", "deployment", "own", "--image=web")
     run("cp", "config", "tenant")
     token = kubectl("create", "token", "tenant")
     run("kubectl", "--kubeconfig=tenant", "config", "set-credentials", "tenant", f"--token={token}")
@@ -253,7 +272,7 @@ def as_tenant(page):
     page.click("link text", "Helm")
     view(page, "tenant-helm", "work/c", "You may not list Secrets")
     page.click("link text", "Workloads")
-    view(page, "tenant", "Namespace work", "Deployment late")
+    view(page, "tenant", "Namespace work", "Deployment own")
     assert "shop" not in page.run("return document.querySelector('main').textContent")
     switch_edit(page)
     open_editor(page, "configmaps", "owned")
@@ -272,5 +291,6 @@ def work(page, pods):
     edit_secret(page)
     helm(page)
     warnings(page)
+    deletion(page)
     status(page)
     as_tenant(page)
