@@ -43,7 +43,7 @@ pub enum Trouble {
 struct Record(BTreeMap<Trouble, Failures>);
 
 struct Failures {
-    /// That of the first failure, so that the report does not change with each attempt.
+    /// That of the attempt with which the failure became lasting, so that the report does not change with each later one.
     detail: String,
     first: Instant,
     /// `None` for a failure that lasts until it is ended.
@@ -80,20 +80,23 @@ fn shortened(detail: &dyn Display) -> String {
 impl Record {
     fn note(&mut self, trouble: Trouble, detail: &dyn Display, now: Instant) {
         let earlier = self.0.remove(&trouble).filter(|failures| !failures.has_ended(now));
-        let (detail, first) =
-            earlier.map_or_else(|| (shortened(detail), now), |failures| (failures.detail, failures.first));
+        let first = earlier.as_ref().map_or(now, |failures| failures.first);
+        let reported = earlier.filter(|failures| failures.is_lasting(now));
+        let detail = reported.map_or_else(|| shortened(detail), |failures| failures.detail);
         self.0.insert(trouble, Failures { detail, first, last: Some(now) });
     }
 
     fn lasting(&self, now: Instant) -> Vec<(Trouble, String)> {
-        let lasting = self.0.iter().filter(|(_, failures)| {
-            !failures.has_ended(now) && failures.last.unwrap_or(now).duration_since(failures.first) >= GRACE
-        });
+        let lasting = self.0.iter().filter(|(_, failures)| failures.is_lasting(now));
         lasting.map(|(trouble, failures)| (*trouble, failures.detail.clone())).collect()
     }
 }
 
 impl Failures {
+    fn is_lasting(&self, now: Instant) -> bool {
+        !self.has_ended(now) && self.last.unwrap_or(now).duration_since(self.first) >= GRACE
+    }
+
     fn has_ended(&self, now: Instant) -> bool {
         self.last.is_some_and(|last| now.duration_since(last) > REPEATED_WITHIN)
     }
@@ -109,10 +112,10 @@ mod tests {
         for (failures, asked, expected) in [
             (&[0][..], 12, None),
             (&[0, 5], 12, None),
-            (&[0, 5, 10], 12, Some("0")),
+            (&[0, 5, 10, 11], 12, Some("10")),
             (&[0, 5, 10], 26, None),
             (&[0, 20], 21, None),
-            (&[0, 20, 30], 31, Some("20")),
+            (&[0, 20, 30], 31, Some("30")),
         ] {
             let (mut record, began) = (Record(BTreeMap::new()), Instant::now());
             for second in failures {

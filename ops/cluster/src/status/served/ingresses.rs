@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ingress::{Compiled, NOT_SERVED_SINCE};
 use jiff::Timestamp;
+use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{Object, items, text};
 use runtime::{Key, Resource};
 
@@ -27,10 +28,14 @@ pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
     let compiled = ingress::compiled(&runtime::Client::new(sources.client.clone())).await;
     let compiled = compiled.map_err(|error| Gap::of("the rules of Ingresses", &error))?;
     let served = BTreeSet::from_iter(compiled.iter().map(|compiled| compiled.ingress.clone()));
+    let has_proxy = services.contains_key(&Key::new(INGRESS_NAMESPACE, "ingress"));
     let (mut findings, mut uses) = (of_protection(&compiled), Vec::new());
     for (ingress, changed) in &ingresses {
         let is_served = served.contains(&ingress.metadata.key());
-        findings.extend(unserved(sources, (ingress, *changed), &classes, is_served).await);
+        // Without Kontiki's proxy, an address is that of another controller.
+        if has_proxy || !has_address(ingress) {
+            findings.extend(unserved(sources, (ingress, *changed), &classes, is_served).await);
+        }
         if is_served && has_lasted(*changed, GRACE, sources.now()) {
             findings.extend(of_backends(ingress, services));
         }
@@ -48,9 +53,8 @@ async fn unserved(
     is_served: bool,
 ) -> Option<Finding> {
     let (about, now) = (About::new("ingress", &ingress.metadata), sources.now());
-    let has_address = !items(&ingress.status["loadBalancer"]["ingress"]).is_empty();
     let foreign = ingress::foreign_because(ingress, classes.iter());
-    if has_address && (is_served || foreign.is_some()) {
+    if has_address(ingress) && (is_served || foreign.is_some()) {
         return None;
     }
     let stopped = ingress.metadata.annotations.get(NOT_SERVED_SINCE).filter(|_| !is_served);
@@ -61,10 +65,10 @@ async fn unserved(
     let reasons = ["SyncFailed", "UnsupportedAnnotation", "AddressNotAssigned"];
     let warning =
         sources.warning(&ingress.metadata.uid, &reasons).await.map(|warning| warning.message.clone());
-    let is_enabled = classes.iter().any(|class| class.spec["controller"] == ingress::CONTROLLER);
+    let is_enabled = classes.iter().any(|class| class.metadata.name == "kontiki");
     let fix = match (&foreign, is_enabled) {
         (Some(_), true) => format!(
-            "start that controller, or set spec.ingressClassName to kontiki: {}",
+            "install the controller of its class, or set spec.ingressClassName to kontiki: {}",
             about.kubectl("edit")
         ),
         (_, false) => {
@@ -82,6 +86,10 @@ async fn unserved(
         }
         None => about.finding(Name::IngressNotServed, format!("is not served: {}", quoted(&why)), fix),
     })
+}
+
+fn has_address(ingress: &Object) -> bool {
+    !items(&ingress.status["loadBalancer"]["ingress"]).is_empty()
 }
 
 fn of_backends(Object { metadata, spec, .. }: &Object, services: &BTreeMap<Key, Object>) -> Option<Finding> {

@@ -6,7 +6,7 @@ use netproxy::troubles::Trouble;
 use netproxy::views::Object;
 
 use super::outcome::{About, GRACE, Outcome, UnhealthyObject, incomplete, named, quoted, word};
-use super::sources::{Gap, Renewal, Sources, condition, has_lasted, is_ready, said};
+use super::sources::{Gap, Renewal, Sources, condition, has_lasted, is_ready, is_simulated, said};
 use crate::clock;
 use crate::node_report::{ANNOTATION, Disk, DiskState, Lifetime, NodeReport};
 use crate::status::catalog::Name;
@@ -31,7 +31,7 @@ pub(super) async fn check_leases(sources: &Sources) -> Result<Outcome, Gap> {
         return Ok(Outcome::default());
     }
     let (nodes, renewals) = (sources.nodes().await?, sources.renewals().await?);
-    let ready = nodes.iter().filter(|node| is_ready(node));
+    let ready = nodes.iter().filter(|node| is_ready(node) && !is_simulated(node));
     Ok(Outcome::of(
         ready.filter_map(|node| of_lease(node, *renewals.get(&node.metadata.name)?, sources.now())),
     ))
@@ -61,6 +61,7 @@ fn judge(nodes: &[Object], now: Timestamp) -> Outcome {
                 let fix = "install the version of the servers on its host";
                 outcome.findings.push(incomplete(about.subject(), what, fix));
             }
+            None if is_simulated(node) => {}
             None => unreported.extend(is_older(REPORT_GRACE).then(|| node.metadata.name.clone())),
         }
     }

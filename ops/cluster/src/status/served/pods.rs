@@ -151,7 +151,11 @@ fn unscheduled(pod: &Pod) -> Cause {
     let scheduled = condition(&pod.status, "PodScheduled");
     let Some(reason) = said(scheduled).filter(|_| scheduled["reason"] != "SchedulingGated") else {
         let reason = format!("its scheduler {} has not looked at it", pod.spec.scheduler_name);
-        let fix = "start that scheduler, or create the pod again without spec.schedulerName".to_owned();
+        let fix = match pod.spec.scheduler_name.as_str() {
+            "default-scheduler" => "restart the servers without --no-controllers or --disable scheduler",
+            _ => "start that scheduler, or create the pod again without spec.schedulerName",
+        };
+        let fix = fix.to_owned();
         return Cause { name: Name::PodWithoutScheduler, reason, fix, grace: GRACE };
     };
     let claim =

@@ -12,7 +12,7 @@ use netproxy::views::{NODES, Object, text};
 
 use super::nodes::SILENCE_MAX;
 use super::outcome::{About, GRACE, Outcome, quoted};
-use super::sources::{Gap, Sources, has_lasted, is_ready};
+use super::sources::{Gap, Sources, has_lasted, is_ready, is_simulated};
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
 
@@ -35,10 +35,11 @@ type Results = BTreeMap<String, (Instant, Option<String>)>;
 
 pub(super) async fn check(sources: &Sources, probes: &Probes) -> Result<Outcome, Gap> {
     let (renewals, now) = (sources.renewals().await?, sources.now());
-    // A new node waits for its certificate, and a silent one has its own finding. Simulated nodes have no agent.
+    // A new node waits for its certificate, and a silent one has its own finding. The nodes of other programs may have no agent.
     let is_expected = |node: &&Object| {
         let renewal = renewals.get(&node.metadata.name);
         is_ready(node)
+            && !is_simulated(node)
             && text(&node.status["nodeInfo"]["kubeletVersion"]).contains("kontiki")
             && has_lasted(node.metadata.creation_timestamp, GRACE, now)
             && renewal.is_some_and(|renewal| now.duration_since(renewal.stored) < SILENCE_MAX)

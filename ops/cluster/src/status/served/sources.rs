@@ -325,3 +325,8 @@ pub(super) fn said(condition: &Value) -> Option<&str> {
 pub(super) fn is_ready(node: &Object) -> bool {
     condition(&node.status, "Ready")["status"] == "True"
 }
+
+/// Whether `kontiki dev` simulates the node, which then has no host.
+pub(super) fn is_simulated(node: &Object) -> bool {
+    text(&node.status["nodeInfo"]["containerRuntimeVersion"]).starts_with("simulated:")
+}
