@@ -159,7 +159,7 @@ impl Server {
         run(async {
             let mut server = Running::start(config).await?;
             if let Some(vip) = vip {
-                server.hold(vip);
+                server.hold(vip, port);
             }
             let stopped = signals()?;
             answer(&format!("export KUBECONFIG={}", self.kubeconfig.display()))?;

@@ -129,6 +129,7 @@ pub async fn agent(
         tls,
         renewed: None,
         moved_server: None,
+        agent_dir: None,
     };
     let mut agent = Agent::separate(clients, node, &cluster)?;
     agent.log_node();

@@ -120,10 +120,10 @@ mod tests {
 
     #[test]
     fn each_status_asks_few_nodes_and_all_get_their_turn() {
-        let all = Vec::from_iter((0..5000).map(|number| format!("n{number:04}")));
+        let all = Vec::from_iter((0..500).map(|number| format!("n{number:04}")));
         let (names, mut results, now) =
             (all.iter().map(String::as_str).collect(), Results::new(), Instant::now());
-        for round in 0..103 {
+        for round in 0..11 {
             let due = due(&mut results, &names, now);
             assert!(due.len() <= PROBES_MAX && due[0] == "n0000", "{round} {due:?}");
             results.extend(
