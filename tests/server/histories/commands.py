@@ -62,11 +62,11 @@ class Report:
         return [f'from rev:{self.revision}', *objects, *(f'! {warning}' for warning in sorted(self.warnings))]
 
 
-def run(world, command, is_dry):
-    is_refused, answer = (ask if command.uses_api else execute)(world.server, command, is_dry)
+def run(server, namespace, command, is_dry):
+    is_refused, answer = (ask if command.uses_api else execute)(server, command, is_dry)
     if is_refused:
         return Report(refusal=' '.join(answer.split()))
-    namespace, warnings = command.key.namespace or command.key.name, answer['warnings'] or []
+    warnings = answer['warnings'] or []
     if command.verb == 'restore':
         effects = {key_in(namespace, *name.split('/', 1)): effect for name, effect in answer['objects'].items()}
         return Report(None, answer['revision'], answer['previousRevision'], effects, warnings)

@@ -166,14 +166,19 @@ class Generator:
                 self.put_part()
 
         def hold():
-            self.do('hold', self.pick(part, self.key(CONFIGMAPS, 'settings')))
+            key = self.pick(part, self.key(CONFIGMAPS, 'settings'))
+            self.do('hold', key)
+            if self.chance(0.5):
+                self.do('delete', key)
+            if self.chance(0.3):
+                self.do('release')
 
         self.either(
             lambda: self.do('put_settings'),
             self.put_part,
             *[lambda: self.remove(CONFIGMAPS, 'settings', replace)] * 3,
             lambda: self.do('delete', self.key(self.pick(CONFIGMAPS, SECRETS, CLAIMS), 'part')),
-            lambda: self.either(hold, lambda: self.do('release')),
+            hold,
         )
 
     def put_storage_class(self):

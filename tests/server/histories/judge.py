@@ -13,6 +13,7 @@ from objects import (
     EVENTS,
     NAMESPACES,
     PODS,
+    REPLICAS,
     SECRETS,
     SERVICES,
     SETS,
@@ -43,9 +44,10 @@ from steps import NEIGHBOUR
 WORDS = {
     'runs again': r'runs again|starts a Job at once',
     'deleted': r'is deleted by the garbage collector|will be deleted again',
+    'controlled': r'(has|gets) the controller',
     'claims deleted': r'policy deletes',
     'left out': r'is left out, because|^stays, because',
-    'not running': r'needs \S+, which does not exist|kubectl delete pod',
+    'not running': r'needs \S+, which |kubectl delete pod',
     'other volume': r'empty (volume|claim)|no longer has|was deleted|given to another|(asks|waits) for \S+/',
     'without owners': r'without its owners',
     'other address': r'gets another',
@@ -171,7 +173,8 @@ class Case:
 
     def is_said(self, kind, key):
         """Whether a warning says this kind of thing about an object or one of its owners."""
-        subjects = {key, *ancestors(self.before, key), *ancestors(self.now, key)}
+        states = [self.before, *(self.before | self.now | {key: tree} for tree in self.trees(key))]
+        subjects = {key, *(owner for objects in states for owner in ancestors(objects, key))}
         subjects |= {Key(SETS, key.namespace, 'db')} if key.name.startswith('data-db-') else set()
         return any(subject in subjects and re.search(WORDS[kind], text) for subject, text in self.said)
 
@@ -225,7 +228,15 @@ class Case:
 
     def is_left_to_controller(self, key):
         """Whether the user has named a dependent, and was told that its controller decides about it."""
-        return key == self.command.key and any(key == name and 'has the controller' in text for name, text in self.said)
+        if key == self.command.key:
+            return any(key == name and re.search(WORDS['controlled'], text) for name, text in self.said)
+        # At the restored moment, the controller was about to adopt this pod and to replace it.
+        is_orphan = (
+            key.resource == PODS and not self.is_primary(key) and key in self.restored and not owners(self.then(key))
+        )
+        return is_orphan and any(
+            one.resource != PODS and family(self.then(one)) == family(self.then(key)) for one in self.story.steps.own
+        )
 
     def repeated(self):
         """The pods that were started for work that had finished."""
@@ -332,7 +343,7 @@ class Case:
                 if not is_same and not self.is_said('other address', key):
                     yield Fault('address', f'{key} has lost its address or its node port without a warning')
         for key, address in all_of(self.now, ADDRESSES):
-            if key.name not in holders:
+            if key.name not in holders and at(address, 'spec.parentRef.namespace') in (self.namespace, NEIGHBOUR):
                 yield Fault('address', f'{key} is reserved for {address["spec"]["parentRef"]}, which does not have it')
 
     def claims(self):
@@ -364,13 +375,11 @@ class Case:
                 yield key
 
     def ran_then(self, key):
-        """Whether a workload was complete and had all that it needs."""
+        """Whether a workload had its pods and all that it needs."""
         then = self.then(key)
-        ready = at(then, 'status.readyReplicas') or at(then, 'status.numberReady')
-        updated = at(then, 'status.updatedReplicas') or at(then, 'status.updatedNumberScheduled')
-        is_seen = at(then, 'status.observedGeneration') == at(then, 'metadata.generation')
-        is_complete = is_live(then) and is_seen and ready == updated == at(then, 'spec.replicas', 1)
-        return is_complete and all(is_live(self.then(need)) for need in needs(key, then))
+        keys = [one for one in self.world.log if one.resource in (PODS, REPLICAS) and one.name.startswith(key.name)]
+        earlier = {one: tree for one in (key, *keys) if (tree := self.then(one))}
+        return is_live(then) and is_running(earlier, key) and all(is_live(self.then(need)) for need in needs(key, then))
 
     def stopped(self, workloads):
         for key in workloads:

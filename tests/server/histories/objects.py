@@ -16,6 +16,8 @@ TOKEN_TYPE = 'kubernetes.io/service-account-token'
 ACCOUNT_NAME, ACCOUNT_UID = 'kubernetes.io/service-account.name', 'kubernetes.io/service-account.uid'
 # The finalizer that only the test removes, and the annotation that differs after each of its writes.
 HOLD, EDITION = 'example.com/hold', 'example.com/edition'
+# The annotation with the day of the last run that the test has made up for a CronJob.
+LAST_RUN = 'example.com/last-run'
 
 
 class Key(NamedTuple):
@@ -103,6 +105,10 @@ def is_bad(tree):
 def family(tree):
     """The name that a workload shares with all that its controllers create, also after they were orphaned."""
     return label(tree, 'app')
+
+
+def is_due(cron_job):
+    return at(cron_job, 'status.lastScheduleTime', '')[:10] == annotation(cron_job, LAST_RUN)
 
 
 def run_of(pod):

@@ -6,6 +6,7 @@ from objects import (
     ACCOUNTS,
     CLAIMS,
     CONFIGMAPS,
+    CRONJOBS,
     DEFINITIONS,
     HOLD,
     JOBS,
@@ -24,6 +25,7 @@ from objects import (
     has_ended,
     image,
     is_custom,
+    is_due,
     is_live,
     is_terminating,
     needs,
@@ -82,6 +84,7 @@ def busy_families(objects):
     stuck = {
         family(tree) for key, tree in objects.items() if key.resource in WORKLOADS and not is_running(objects, key)
     }
+    stuck |= {family(tree) for _, tree in all_of(objects, CRONJOBS) if is_due(tree)}
     return stuck | {
         family(tree)
         for key, tree in objects.items()

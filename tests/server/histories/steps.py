@@ -19,6 +19,7 @@ from objects import (
     EVENTS,
     HOLD,
     JOBS,
+    LAST_RUN,
     NAMESPACES,
     PODS,
     PRIORITY_CLASSES,
@@ -219,8 +220,9 @@ class Steps:
         job = {'metadata': labels, 'spec': {'backoffLimit': 0, 'template': self.template('tick', is_once=True)}}
         month = (datetime.date.today().month + 5) % 12 + 1
         spec = {'schedule': f'0 0 1 {month} *', 'jobTemplate': job}
-        if self.put(key, {'metadata': labels, 'spec': spec}, is_mutable=False):
-            due = self.patch(key, {'status': {'lastScheduleTime': timestamp(days_ago=400)}}, '/status')
+        last = timestamp(days_ago=400)
+        if self.put(key, {'metadata': labels | {'annotations': {LAST_RUN: last[:10]}}, 'spec': spec}, is_mutable=False):
+            due = self.patch(key, {'status': {'lastScheduleTime': last}}, '/status')
             self.moments.append(int(due['metadata']['resourceVersion']))
 
     def finish(self, app, code=0):

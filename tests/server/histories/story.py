@@ -7,11 +7,7 @@ import commands
 import judge
 import node
 from objects import (
-    DEFINITIONS,
-    NAMESPACES,
-    PRIORITY_CLASSES,
     SECRETS,
-    STORAGE_CLASSES,
     VOLUMES,
     Key,
     is_custom,
@@ -100,10 +96,10 @@ class Story:
         refused = self.refused_tokens(self.steps.tokens)
         self.settle(rounds=2)
         case = judge.Case(self, command)
-        preview = commands.run(self.world, command, is_dry=True)
+        preview = commands.run(self.server, self.namespace, command, is_dry=True)
         self.world.sync()
         case.previewed = self.world.revision
-        report = commands.run(self.world, command, is_dry=False)
+        report = commands.run(self.server, self.namespace, command, is_dry=False)
         self.lines += [f'    {line}' for line in report.lines()]
         self.world.sync()
         self.check_lists({change.key.resource for change in self.world.since(case.revision)})
@@ -152,13 +148,10 @@ class Story:
         for key in [key for key in self.world.objects if key.namespace == NEIGHBOUR and key in self.steps.own]:
             self.steps.delete(key)
         self.settle()
-        for resource in (DEFINITIONS, VOLUMES, STORAGE_CLASSES, PRIORITY_CLASSES):
-            for key, _ in all_of(self.world.objects, resource):
-                self.steps.delete(key)
+        for key in self.remains():
+            self.steps.delete(key)
+        self.settle(further=lambda: [Fault('delete', f'{key} remains after its deletion') for key in self.remains()])
 
-        def remains():
-            keys = [key for key in self.world.objects if key.resource != 'nodes']
-            own = [key for key in keys if key.namespace in ('', self.namespace) and key != (NAMESPACES, '', NEIGHBOUR)]
-            return [Fault('delete', f'{key} remains after the deletion of all objects') for key in own]
-
-        self.settle(further=remains)
+    def remains(self):
+        keys = self.world.objects
+        return [key for key in keys if key in self.steps.own or key.namespace == self.namespace or key[0] == VOLUMES]

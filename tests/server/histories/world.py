@@ -3,7 +3,7 @@
 import collections
 from typing import NamedTuple
 
-from objects import DEFINITIONS, EVENTS, UNREAD, Key, at, is_custom, key_in
+from objects import CLUSTER_SCOPED, DEFINITIONS, EVENTS, NAMESPACES, UNREAD, Key, at, is_custom, key_in
 from server import Fault
 
 # Servers renew leases all the time, and controllers write events after a pause.
@@ -16,6 +16,13 @@ class Change(NamedTuple):
     what: str
     user: str
     time: str
+
+
+def is_housekeeping(key, user):
+    """Whether the server has written one of its own objects, as it does for a while after its start."""
+    home = key.name if key.resource == NAMESPACES else key.namespace
+    is_own = home == 'default' or home.startswith('kube-') or not (home or key.resource in CLUSTER_SCOPED)
+    return is_own and (not user or user.startswith('system:'))
 
 
 class World:
@@ -34,8 +41,8 @@ class World:
             raise Fault('unsettled', f'more than 5,000 changes in a row, the last of them {page["changes"][0]}')
         self.revision, known = page['revision'], len(self.changes)
         for one in reversed(page['changes']):
-            if one['resource'] not in IGNORED:
-                key = Key(one['resource'], one['namespace'], one['name'])
+            key = Key(one['resource'], one['namespace'], one['name'])
+            if key.resource not in IGNORED and not is_housekeeping(key, one['user']):
                 self.changes.append(Change(one['revision'], key, one['change'], one['user'], one['time']))
                 self.log[key].append(self.changes[-1])
                 self.unread.add(key)

@@ -28,3 +28,8 @@ fn the_events_of_an_outage_stay() -> Result<()> {
 fn a_broken_workload_runs_again_or_the_report_names_the_next_step() -> Result<()> {
     play("returning", &["workloads"])
 }
+
+#[test]
+fn what_the_present_objects_do_to_a_returning_one_is_announced() -> Result<()> {
+    play("returning", &["leftovers"])
+}
