@@ -25,7 +25,8 @@ const OF_OPERATORS: [&str; 7] = [
     "kontiki upgrade ",
     "kontiki volume ",
 ];
-const OF_USERS: [&str; 4] = ["kubectl ", "kontiki config set ", "kontiki top ", "kontiki history "];
+const OF_USERS: [&str; 5] =
+    ["kubectl ", "kontiki notify ", "kontiki config set ", "kontiki top ", "kontiki history "];
 
 #[derive(Debug, Args)]
 pub(super) struct Status {

@@ -99,8 +99,9 @@ async fn the_claims_of_a_lost_node_are_named(servers: &Servers) -> Result<()> {
     }
     let advice = "kontiki volume recover --from-node burnt --kubeconfig s1.kubeconfig";
     until("the status names both claims", async || {
-        let said = servers.run("status --kubeconfig s1.kubeconfig", 0)?;
-        let parts = ["default/pvc-orders (backup ", advice, "default/by-hand (on burnt)"];
+        let said = servers.run("status --kubeconfig s1.kubeconfig", 3)?;
+        let parts =
+            ["warning VolumeLost", "default/pvc-orders (backup ", advice, "default/by-hand (on burnt)"];
         ensure!(parts.iter().all(|part| said.contains(part)), "{said}");
         Ok(true)
     })
@@ -110,7 +111,10 @@ async fn the_claims_of_a_lost_node_are_named(servers: &Servers) -> Result<()> {
         ["by-hand", "1.0 MiB", "burnt", "d ago, paused 7 ms"].iter().all(|part| listed.contains(part)),
         "{listed}"
     );
-    Ok(())
+    let claim = "/api/v1/namespaces/default/persistentvolumeclaims/pvc-orders";
+    servers.all[0].must(Method::DELETE, claim, None).await?;
+    let is_healthy = async || servers.run("status --kubeconfig s1.kubeconfig", 0).map(|_| true);
+    until("the cluster is healthy without the claim", is_healthy).await
 }
 
 async fn kubeconfigs_are_merged_and_run_plugins(servers: &Servers) -> Result<()> {

@@ -103,10 +103,7 @@ impl Links {
                 break;
             }
         }
-        if link.error.is_some() {
-            // What was sent to a silent server says nothing about the link once it is back.
-            self.losses().remove(&member.address);
-        } else {
+        if link.error.is_none() {
             link.loss_percent = self.loss_percent(&member.address).or_else(|| delayed_percent(&times));
         }
         Link { to: member.id.to_string(), ..link }

@@ -10,9 +10,11 @@ use std::time::{Duration, Instant};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket};
 
 /// The time over which segments are counted.
-const WINDOW: Duration = Duration::from_secs(30);
-/// Fewer lost segments than this are no loss. A single interruption of a second causes three.
+const WINDOW: Duration = Duration::from_secs(35);
+/// Fewer lost segments than this are no loss.
 const LOST_MIN: u64 = 4;
+/// Neither are those of one interruption, which ends the connections within seconds, and falls into two regular samples at most.
+const SPREAD_MIN: Duration = Duration::from_secs(15);
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const REQUEST_DUMP: u16 = 0x301;
@@ -58,7 +60,9 @@ impl Losses {
         self.samples.retain(|(time, ..)| now.duration_since(*time) < WINDOW);
         let (sent, lost) =
             self.samples.iter().fold((0, 0), |sum, (_, sent, lost)| (sum.0 + sent, sum.1 + lost));
-        if lost < LOST_MIN { 0 } else { lost * 100 / sent.max(lost) }
+        let mut times = self.samples.iter().filter(|(.., lost)| *lost > 0).map(|(time, ..)| *time);
+        let spread = times.next().zip(times.next_back()).map_or(Duration::ZERO, |(first, last)| last - first);
+        if lost < LOST_MIN || spread < SPREAD_MIN { 0 } else { lost * 100 / sent.max(lost) }
     }
 }
 
@@ -142,11 +146,12 @@ mod tests {
         // The second of the sample, the connection, its sent and lost segments, and the resulting percentage.
         for (second, cookie, sent, lost, percent) in [
             (0, 1, 500, 400, 0),
-            (10, 1, 550, 403, 0),
-            (20, 1, 600, 410, 10),
+            (10, 1, 550, 405, 0),
+            (20, 1, 600, 410, 0),
             (30, 2, 100, 10, 10),
-            (55, 2, 200, 10, 5),
-            (65, 2, 300, 10, 0),
+            (45, 2, 200, 12, 6),
+            (55, 2, 300, 12, 4),
+            (65, 2, 400, 12, 0),
         ] {
             let now = began + Duration::from_secs(second);
             assert_eq!(losses.add([([cookie; 8], (sent, lost))].into(), now), percent, "{second}");

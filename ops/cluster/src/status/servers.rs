@@ -34,16 +34,20 @@ pub(super) struct Servers {
     pub(super) has_leader: bool,
 }
 
-/// Two servers in the order of the membership, and the text about their link.
+/// The calling and the called server, and the text about their link.
 type Pair<'a> = ([&'a ListedMember; 2], String);
 
 impl Servers {
     pub(super) fn findings(&self) -> Vec<Finding> {
         let members = &self.membership.members;
-        let down = self.pairs(|[one, other], link| {
+        let mut down = self.pairs(|[one, other], link| {
             let error = link.error.as_ref().filter(|_| !self.is_unreachable(other))?;
             Some(format!("{} cannot reach {}: {error}", self.name(one), self.name(other)))
         });
+        // Each end of a cut link knows only its own direction, and both have to name the same server.
+        for (pair, _) in &mut down {
+            pair.sort_by_key(|end| members.iter().position(|member| member == *end));
+        }
         let mut found: Vec<Finding> =
             members.iter().flat_map(|member| self.of_member(member, &down)).collect();
         let slow = self.pairs(|[one, other], link| {
@@ -108,8 +112,8 @@ impl Servers {
         let (members, mut found) = (&self.membership.members, Vec::new());
         for (index, one) in members.iter().enumerate() {
             for other in &members[index + 1..] {
-                let from = |from, to| describe([from, to], self.link(from, to)?);
-                found.extend(from(one, other).or_else(|| from(other, one)).map(|what| ([one, other], what)));
+                let from = |from, to| Some(([from, to], describe([from, to], self.link(from, to)?)?));
+                found.extend(from(one, other).or_else(|| from(other, one)));
             }
         }
         found
@@ -295,6 +299,7 @@ mod tests {
             ("abs bas acs cas", "abc", "ServerLinkSlow server/a"),
             ("abs", "abc", ""),
             ("bal cal", "abc", "ServerLinkLossy server/a"),
+            ("cal", "abc", "ServerLinkLossy server/a"),
             ("a+", "abc", "ClockSkew server/a"),
             ("c+", "abc", "ClockSkew server/c"),
             ("b+ acx bcx", "ab", "ServerUnreachable server/c, ClockSkew server/b"),

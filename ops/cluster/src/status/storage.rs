@@ -107,13 +107,11 @@ impl Storage {
             server.finding(Name::DiskSlow, format!("the disk of {server} is slow: {how}"), fix)
         };
         let vitals = store.vitals().recent_disk();
-        if let Some(error) = &vitals.failure {
-            return Some(failing(error));
-        }
         if let Some(pending) = vitals.pending.filter(|pending| *pending >= SYNC_WAIT_MAX) {
             return Some(slow(format!("a sync has not ended for {} s", pending.as_secs())));
         }
-        if vitals.syncs.last().is_some_and(|(age, took)| *age < SYNC_AGE_MAX && !disks::is_slow(*took)) {
+        let is_fast = |(age, took): &(Duration, Duration)| *age < SYNC_AGE_MAX && !disks::is_slow(*took);
+        if vitals.failure.is_none() && vitals.syncs.last().is_some_and(is_fast) {
             return None;
         }
         let probe = || {
@@ -125,10 +123,12 @@ impl Storage {
             })
         };
         match tokio::time::timeout(PROBE_WAIT_MAX, self.synced.get(SYNC_AGE_MAX, probe)).await {
+            // The error of the probe says more than that of the engine.
+            Ok(Some(Err(error))) => Some(failing(&error)),
+            _ if vitals.failure.is_some() => vitals.failure.as_deref().map(failing),
             Ok(Some(Ok(took))) => {
                 took.map(|took| slow(format!("each sync takes {} ms or more", took.as_millis())))
             }
-            Ok(Some(Err(error))) => Some(failing(&error)),
             Ok(None) => Some(server.unchecked("the disk", "the probe was interrupted")),
             Err(_) => Some(slow(format!("three syncs take more than {PROBE_WAIT_MAX:?}"))),
         }
