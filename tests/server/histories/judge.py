@@ -216,15 +216,29 @@ class Case:
                 if not self.may_go(key):
                     yield Fault('gone', f'{key} came back, and was deleted again')
             elif self.is_primary(key) and (then := self.then(key)) and content(key, then) != content(key, tree):
+                if self.has_only_other_owners(key):
+                    continue
                 yield Fault('content', f'{key} has {content(key, tree)}, and had {content(key, then)}')
+
+    def has_only_other_owners(self, key):
+        """Whether a dependent that keeps its content is reported because its owner was replaced."""
+        old, new = self.before.get(key), self.now[key]
+        keeps_content = key != self.command.key and (not self.command.is_whole or key.resource == CLAIMS)
+        return keeps_content and old and content(key, old) == content(key, new) and owners(old) != owners(new)
 
     def may_go(self, key):
         if key.resource == VOLUMES:
             claims = [at(tree, 'spec.claimRef.name') for tree in self.trees(key)]
             if any(self.may_go(Key(CLAIMS, self.namespace, name)) for name in claims if name):
                 return True
-        is_of_set = key.resource == CLAIMS and self.is_said('claims deleted', key)
+        is_of_set = key.resource == CLAIMS and self.is_said('claims deleted', key) and not self.is_needed(key)
         return is_of_set or self.is_said('deleted', key) or self.is_owed(key) or self.is_left_to_controller(key)
+
+    def is_needed(self, key):
+        """Whether a claim existed then, and belongs to a pod of the present StatefulSet. No policy deletes that."""
+        replicas = at(self.now.get(Key(SETS, key.namespace, 'db')), 'spec.replicas', 0)
+        is_same = uid(self.then(key)) == uid(self.before.get(key)) or key in self.restored
+        return is_same and key.name in [f'data-db-{ordinal}' for ordinal in range(replicas)]
 
     def is_left_to_controller(self, key):
         """Whether the user has named a dependent, and was told that its controller decides about it."""
@@ -301,7 +315,8 @@ class Case:
                 yield Fault('omitted', f'{key} differs from its earlier state, and the report does not name it')
 
     def owners(self):
-        for key in self.restored:
+        # A revert leaves the owners as they are.
+        for key in self.restored if self.command.verb != 'revert' else ():
             tree = self.now.get(key)
             if not self.is_primary(key) or not is_live(tree) or self.may_go(key):
                 continue
