@@ -111,7 +111,7 @@ impl Source {
     pub(super) fn copy(&self, volumes: Volumes) -> Result<Rehearsal, Failure> {
         let (data, restore) = match (volumes, &self.keys) {
             (Volumes::Simulated, _) => (VolumeData::Simulated, None),
-            (Volumes::Empty, _) => (VolumeData::Omitted("--volumes restores it"), None),
+            (Volumes::Empty, _) => (VolumeData::Omitted("its backups need --volumes"), None),
             (Volumes::Restored(_), None) => (VolumeData::Omitted("its backups need --keys"), None),
             (Volumes::Restored(wait), Some(keys)) => {
                 let password = Password::in_state(&self.state).or_else(|| keys.volume_password());
@@ -170,7 +170,7 @@ impl Rehearsal {
 
 /// A further line of a report for each warning. They contain what users wrote.
 pub(super) fn listed(warnings: &[String]) -> String {
-    warnings.iter().map(|warning| format!("\n  ! {}", safe(warning))).collect()
+    warnings.iter().flat_map(|warning| ["\n".to_owned(), format!("  ! {}", safe(warning))]).collect()
 }
 
 /// Creates the directory of a server, which must not exist. It gets its name only when `fill` has completed it.

@@ -33,6 +33,8 @@ use crate::peers::FOUNDER;
 use crate::{data_dir, joining, keys};
 use plan::Plan;
 
+pub use storage::GONE;
+
 /// The state of the cluster that is copied.
 #[derive(Clone, Copy)]
 pub struct Original<'a> {

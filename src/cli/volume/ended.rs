@@ -131,7 +131,7 @@ fn done(record: &Record, claim: &Claim, now: Timestamp) -> String {
         Kind::Backup => format!("backed up as of {time:.0}"),
         Kind::Restore | Kind::Recover => {
             let node = if to.is_empty() { String::new() } else { format!(" on {to}") };
-            let kept = if claim.is_lost {
+            let kept = if claim.is_lost && from != kontiki_cluster::rehearsal::GONE {
                 format!("; its copy on {from} is kept and never served")
             } else {
                 String::new()

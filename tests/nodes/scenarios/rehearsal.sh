@@ -2,6 +2,7 @@
 # `local create --from` beside its original: pods run with the data of their volumes, and reach nothing outside.
 
 copy=${FOLDER##*/}-c backups=$FOLDER/backups
+code=0
 trap 'code=$?; "$KONTIKI" local delete -q "$copy"; (exit $code) && :; finish' EXIT
 claim() { apply v1 PersistentVolumeClaim "$1, annotations: {${2:-}}" 'spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 32Mi}}}'; }
 contents() { find "$backups" -printf '%p %s %T@\n' | sort; find "$backups" -type f | sort | xargs cksum; }

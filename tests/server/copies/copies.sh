@@ -7,6 +7,7 @@ here=$(dirname "$(realpath "$0")")
 . "$here/../../scripts/wait.sh"
 export KUBECACHEDIR=$PWD/cache GOGC=800
 trap 'echo "line $LINENO: $BASH_COMMAND failed" >&2' ERR
+code=0
 trap 'code=$?; jobs -p | xargs -r kill; wait; chmod -R u+w .; [ $code = 0 ] || tail -n 20 ./*.log' EXIT
 
 # serve NAME FLAG…: starts the server with the data directory NAME, and selects it.
@@ -120,6 +121,10 @@ simulated=$!
 test "$(field secret/password .data.password | base64 -d)" = rope
 shows Running field pod/web .status.phase
 fails 'is a copy\|simulated' kubectl get --raw /api/v1/namespaces/default/pods/web/proxy/
+"$KONTIKI" dev save copied >/dev/null
+kubectl delete secret password >/dev/null
+"$KONTIKI" dev reset copied >/dev/null
+kubectl get secret password >/dev/null
 kubectl delete nodes --all >/dev/null
 is_confined
 stop $simulated

@@ -12,7 +12,7 @@ use super::VolumeData;
 use super::plan::{Fate, Plan};
 
 /// The host of what was on a node of the original. A node of the copy may have the name of such a node.
-pub(super) const GONE: &str = "node-of-the-original";
+pub const GONE: &str = "node-of-the-original";
 
 /// The annotations with which a claim is bound, or asks a provisioner for a volume.
 const OF_BINDING: [&str; 5] = [

@@ -54,9 +54,10 @@ fn founds_copy(write: &Write<'_>, object: &Tree) -> bool {
     let is_record =
         || target.namespace == "kube-system" && tree::str_at(object, "metadata.name").starts_with("kontiki-");
     target.cluster.reach != Reach::Anywhere
-        && match &*target.kind.stored_as {
+        && match target.kind.resource.plural.as_str() {
             _ if write.user.name == users::APISERVER => true,
-            "certificatesigningrequests.certificates.k8s.io" => true,
+            // The approval of a node's certificate needs a review.
+            "certificatesigningrequests" | "subjectaccessreviews" => true,
             "configmaps" => is_record(),
             _ => false,
         }
