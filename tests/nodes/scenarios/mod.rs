@@ -1,6 +1,8 @@
 //! Storage, devices, evictions, scheduling, the network and operations on local clusters. Each test is a shell script in this folder with the commands
 //! of a user; `prelude.sh` describes what it can call.
 
+mod troubles;
+
 use std::path::Path;
 use std::process::Command;
 
@@ -191,6 +193,11 @@ fn network_ingresses_and_gateways_route_requests() -> Result<()> {
     play("ingress", 1)
 }
 
+#[test]
+fn status_names_what_is_no_longer_served_until_it_is_repaired() -> Result<()> {
+    play("served", 1)
+}
+
 /// Only the stage `acme` of `./x test full` runs it.
 #[test]
 fn acme_orders_each_certificate_once_and_only_for_the_holder_of_its_hosts() -> Result<()> {
@@ -200,6 +207,11 @@ fn acme_orders_each_certificate_once_and_only_for_the_holder_of_its_hosts() -> R
 #[test]
 fn a_namespace_that_was_deleted_under_load_is_restored_to_the_second_before() -> Result<()> {
     play("restore", 0)
+}
+
+#[test]
+fn a_copy_runs_the_pods_with_their_data_beside_its_original() -> Result<()> {
+    play("rehearsal", 0)
 }
 
 #[test]
