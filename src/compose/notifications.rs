@@ -11,9 +11,10 @@ use super::prepared::Prepared;
 
 /// Runs it until `stop`.
 pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &CancellationToken) {
-    let Prepared { api, store, reporter, cluster, peers: Some(_), .. } = prepared else { return };
+    let Prepared { api, store, reporter, cluster, config, peers: Some(_), .. } = prepared else { return };
+    let Some(dir) = config.data_dir.clone() else { return };
     let client = client::local(api, super::administrator(), "kontiki-notify", None);
-    let notifier = Notifier::new(store.clone(), client, reporter.clone(), cluster.clone());
+    let notifier = Notifier::new(store.clone(), client, reporter.clone(), cluster.clone(), dir);
     let running = retrying("notifier", move || notifier.clone().run());
     tasks.spawn(stop.clone().run_until_cancelled_owned(running).map(drop));
 }

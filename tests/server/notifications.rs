@@ -46,7 +46,11 @@ impl Member {
     }
 
     fn serve(&mut self) -> Result<()> {
-        self.server.serve(self.server.with_flags(&Vec::from_iter(self.flags.iter().map(String::as_str)))?)
+        self.server.serve(self.command()?)
+    }
+
+    fn command(&self) -> Result<Command> {
+        self.server.with_flags(&Vec::from_iter(self.flags.iter().map(String::as_str)))
     }
 
     /// The exit code and all output of a command.
@@ -216,6 +220,11 @@ async fn three_servers_send_each_finding_once_and_stop_the_heartbeat() -> Result
     first.server.kill();
     receiver.gets("critical NoQuorum")?;
     ensure!(receiver.count("GET /ping ") == beats, "a cluster with findings has sent a heartbeat");
+    // It cannot write to the cluster what it has sent, and remembers that across a restart.
+    let kept = second.server.data.join("server/notified.json");
+    WAIT.block_until("the sender has a record", || Ok(std::fs::read_to_string(&kept)?.contains("NoQuorum")))?;
+    second.server.kill();
+    second.server.spawn(second.command()?)?;
     third.serve()?;
     first.serve()?;
     receiver.gets("resolved NoQuorum")?;

@@ -8,6 +8,7 @@ mod ledger;
 mod plan;
 pub mod trial;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use apiserver::SETTINGS_NAME;
@@ -46,6 +47,7 @@ pub struct Notifier {
     client: Client,
     reporter: Reporter,
     cluster: ClusterSettings,
+    dir: PathBuf,
 }
 
 /// The receivers in the settings of the cluster.
@@ -70,7 +72,6 @@ struct Attempts {
 #[derive(Default)]
 struct Memory {
     tracker: Tracker,
-    ledger: Ledger,
     notifications: Attempts,
     heartbeats: Attempts,
 }
@@ -112,15 +113,21 @@ impl Attempts {
 }
 
 impl Notifier {
-    /// The connection needs the permissions of the administrator.
-    pub fn new(store: Store, connection: kube::Client, reporter: Reporter, cluster: ClusterSettings) -> Self {
-        Self { store, client: Client::new(connection.clone()), connection, reporter, cluster }
+    /// The connection needs the permissions of the administrator. `dir` is the data directory of the server.
+    pub fn new(
+        store: Store,
+        connection: kube::Client,
+        reporter: Reporter,
+        cluster: ClusterSettings,
+        dir: PathBuf,
+    ) -> Self {
+        Self { store, client: Client::new(connection.clone()), connection, reporter, cluster, dir }
     }
 
     /// Runs until it is dropped. A cluster without a receiver is never evaluated.
     pub async fn run(self) {
         let (began, mut memory, mut receivers) = (Instant::now(), Memory::default(), Receivers::default());
-        let (mut next, mut tried) = (began, None);
+        let (mut next, mut tried, mut ledger) = (began, None, Ledger::open(&self.dir));
         loop {
             let view = self.store.view();
             let watch = |name| self.store.watch(Interest::Object(ledger::key(name)), view.revision()).ok();
@@ -128,7 +135,7 @@ impl Notifier {
             let present = Receivers::of(&view);
             if present != receivers {
                 (receivers, next) = (present, Instant::now());
-                memory = Memory { ledger: memory.ledger, ..Memory::default() };
+                memory = Memory::default();
                 self.reporter.set_notification_failure(None);
             }
             if self.leads() {
@@ -137,7 +144,7 @@ impl Notifier {
             drop(view);
             if receivers.are_used() && Instant::now() >= next {
                 next = Instant::now() + EVERY;
-                self.round(&receivers, &mut memory, began).await;
+                self.round(&receivers, &mut memory, &mut ledger, began).await;
             }
             let changed = async {
                 let Some((mut settings, mut trial)) = watches else { return false };
@@ -155,21 +162,25 @@ impl Notifier {
         self.store.term().is_some() && self.store.in_contact(CONTACT)
     }
 
-    /// Whether this server speaks for those that have no leader.
+    /// Whether this server would speak for those that have no leader. An only server is in contact also if its disk has failed.
     fn deputizes(&self) -> bool {
         let own = self.store.own_member().map(|member| member.id);
-        !self.store.in_contact(CONTACT) && self.reporter.reachable().first().copied() == own
+        self.store.members().len() == 1
+            || (!self.store.in_contact(CONTACT) && self.reporter.reachable().first().copied() == own)
     }
 
-    async fn round(&self, receivers: &Receivers, memory: &mut Memory, began: Instant) {
+    async fn round(&self, receivers: &Receivers, memory: &mut Memory, ledger: &mut Ledger, began: Instant) {
         let leads = self.leads();
         if leads || self.deputizes() {
             let now = began.elapsed();
             let findings = self.reporter.findings(self.connection.clone(), EVERY / 3).await;
             // Findings of a server that has lost the lead meanwhile may be about its own isolation.
             let leads = leads && self.leads();
-            if let Some(receiver) = &receivers.notify {
-                self.notify(receiver, (&findings, now), leads, memory).await;
+            // A server that has only lost its own disk leaves the findings to the leader.
+            let is_leaderless = self.store.members().len() == 1
+                || findings.iter().any(|finding| finding.is(Name::NoQuorum) || finding.is(Name::NoLeader));
+            if let Some(receiver) = receivers.notify.as_ref().filter(|_| leads || is_leaderless) {
+                self.notify(receiver, (&findings, now), leads, (memory, ledger)).await;
             }
             let is_well = memory.notifications.failures < FAILURES_REPORTED
                 && findings.iter().all(|finding| finding.health == Health::Healthy || finding.is(OWN));
@@ -180,10 +191,10 @@ impl Notifier {
                 memory.heartbeats.note(HEARTBEAT, began, self.beat(receiver).await);
             }
         } else {
-            *memory = Memory { ledger: std::mem::take(&mut memory.ledger), ..Memory::default() };
+            *memory = Memory::default();
         }
         if self.store.in_contact(CONTACT) {
-            memory.ledger.save(&self.client, self.store.view()).await;
+            ledger.save(&self.client, self.store.view()).await;
         }
         let failing = [(NOTIFY, &memory.notifications), (HEARTBEAT, &memory.heartbeats)];
         let failing = failing.into_iter().find(|(_, attempts)| attempts.failures >= FAILURES_REPORTED);
@@ -201,17 +212,16 @@ impl Notifier {
         receiver: &Receiver,
         (findings, now): (&[Finding], Duration),
         leads: bool,
-        memory: &mut Memory,
+        (memory, ledger): (&mut Memory, &mut Ledger),
     ) {
-        let (Memory { tracker, ledger, notifications, .. }, began) = (memory, Instant::now());
+        let (Memory { tracker, notifications, .. }, began) = (memory, Instant::now());
         let destination = match Destination::of(receiver, &self.client).await {
             Ok(destination) => destination,
             Err(reason) => return notifications.note(NOTIFY, began, Err(reason)),
         };
         let cluster = self.name(receiver);
-        let fingerprint = destination.fingerprint(&cluster);
-        if ledger.receiver != fingerprint {
-            (*ledger, *notifications) = (Ledger::of(fingerprint), Attempts::default());
+        if ledger.select(destination.fingerprint(&cluster)).await {
+            *notifications = Attempts::default();
         }
         let is_sent = |finding: &&Finding| match finding.severity {
             Severity::Critical => true,
@@ -221,8 +231,14 @@ impl Notifier {
         let found = findings.iter().filter(is_sent).map(alert).collect();
         let is_checked =
             |id: &Id| leads && !findings.iter().any(|finding| finding.hides(&id.name, &id.subject));
-        let message =
+        let mut message =
             tracker.plan(&ledger.sent(&self.store.view()), Round { now, found, is_checked: &is_checked });
+        if !leads {
+            // The leader may have resolved the others since this server was cut off.
+            message.lasting.retain(|sent| findings.iter().any(|finding| alert(finding).id == sent.id));
+            let own = self.store.own_member().map(|member| member.address.to_string()).unwrap_or_default();
+            message.new.iter_mut().for_each(|alert| alert.what += &format!(" (reported by {own})"));
+        }
         let is_wanted = match destination.format {
             Format::Alertmanager => {
                 message.has_changes()
@@ -232,11 +248,11 @@ impl Notifier {
         };
         if !is_wanted {
             notifications.failures = 0;
-            ledger.add(message);
+            ledger.add(message).await;
         } else if notifications.may_retry() {
             let outcome = self.post(&destination, &cluster, &message).await;
             if outcome.is_ok() {
-                ledger.add(message);
+                ledger.add(message).await;
             }
             notifications.note(NOTIFY, began, outcome);
         }

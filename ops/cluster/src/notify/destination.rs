@@ -18,6 +18,7 @@ use crate::config::proxy::{exceptions, variable};
 const REQUEST_MAX: Duration = Duration::from_secs(10);
 const ALERTS: &str = "/api/v2/alerts";
 const ALERTMANAGER_PORT: u16 = 9093;
+const REPLICAS_MAX: usize = 8;
 
 /// A receiver whose Secret has been read.
 pub(super) struct Destination {
@@ -78,8 +79,29 @@ impl Destination {
         client: &Client,
         cluster: &ClusterSettings,
     ) -> Result<(), String> {
+        let mut endpoints = self.endpoints(client, &cluster.cluster_domain).await?;
+        if endpoints.is_empty() {
+            return self.request(message.as_ref(), None, cluster).await;
+        }
+        // Replicas of Alertmanager do not pass alerts to each other.
+        endpoints.truncate(if message.is_some() && self.format == Format::Alertmanager {
+            REPLICAS_MAX
+        } else {
+            1
+        });
+        let requests =
+            endpoints.into_iter().map(|endpoint| self.request(message.as_ref(), Some(endpoint), cluster));
+        futures::future::join_all(requests).await.into_iter().reduce(Result::or).unwrap_or(Ok(()))
+    }
+
+    async fn request(
+        &self,
+        message: Option<&Encoded>,
+        endpoint: Option<SocketAddr>,
+        cluster: &ClusterSettings,
+    ) -> Result<(), String> {
         let (mut url, mut builder) = (self.url.clone(), self.builder(cluster)?);
-        if let Some(endpoint) = self.endpoint(client, &cluster.cluster_domain).await? {
+        if let Some(endpoint) = endpoint {
             builder = builder.resolve(self.host(), endpoint).no_proxy();
             url.set_port(Some(endpoint.port())).expect("a URL of HTTP has a port");
         }
@@ -90,9 +112,9 @@ impl Destination {
                 if self.format == Format::Alertmanager && !url.path().ends_with("/alerts") {
                     url.set_path(&format!("{}{ALERTS}", url.path().trim_end_matches('/')));
                 }
-                headers
-                    .into_iter()
-                    .fold(http.post(url).body(body), |request, (name, value)| request.header(name, value))
+                headers.iter().fold(http.post(url).body(body.clone()), |request, (name, value)| {
+                    request.header(*name, value)
+                })
             }
         };
         if let Some(authorization) = &self.authorization {
@@ -132,12 +154,12 @@ impl Destination {
         Ok(builder)
     }
 
-    /// A ready endpoint, if the host is a Service. A server's host does not use the DNS of the cluster.
-    async fn endpoint(&self, client: &Client, domain: &str) -> Result<Option<SocketAddr>, String> {
+    /// The ready endpoints, if the host is a Service. A server's host does not use the DNS of the cluster.
+    async fn endpoints(&self, client: &Client, domain: &str) -> Result<Vec<SocketAddr>, String> {
         let host = self.host().trim_end_matches('.');
         let host = host.strip_suffix(&format!(".{domain}")).unwrap_or(host);
         let Some((name, namespace)) = host.strip_suffix(".svc").and_then(|rest| rest.split_once('.')) else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
         let number = self.url.port_or_known_default().unwrap_or_default();
         let service = read(client, &format!("/api/v1/namespaces/{namespace}/services/{name}"), "").await?;
@@ -159,8 +181,8 @@ impl Destination {
             let addresses = endpoints.filter_map(|one| text(&one["addresses"][0]).parse::<IpAddr>().ok());
             ready.extend(addresses.map(|address| SocketAddr::new(address, target)));
         }
-        // Always the same one, because replicas of Alertmanager do not pass alerts to each other.
-        ready.into_iter().min().map(Some).ok_or_else(|| "the Service has no ready endpoint".to_owned())
+        ready.sort_unstable();
+        if ready.is_empty() { Err("the Service has no ready endpoint".to_owned()) } else { Ok(ready) }
     }
 }
 

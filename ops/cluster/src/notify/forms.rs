@@ -11,6 +11,8 @@ pub(super) const TEST: &str = "NotificationTest";
 /// Alertmanager resolves an alert that is not repeated within this time. A cluster that dies must not look repaired.
 const VALID: SignedDuration = SignedDuration::from_hours(24);
 const TEST_VALID: SignedDuration = SignedDuration::from_mins(5);
+/// A resolution ends its alert this long ago. Alertmanager would ignore an end that its own clock has not reached.
+const SKEW: SignedDuration = SignedDuration::from_mins(1);
 /// ntfy turns a message of more than 4,096 bytes into an attachment.
 const TEXT_BYTES_MAX: usize = 3800;
 
@@ -78,7 +80,9 @@ fn alerts(cluster: &str, message: &Message, now: Timestamp) -> Value {
     };
     let firing = message.new.iter().chain(&message.lasting);
     let firing = firing.map(|one| alert(one, now + if one.id.name == TEST { TEST_VALID } else { VALID }));
-    firing.chain(message.resolved.iter().map(|one| alert(one, now))).collect()
+    firing
+        .chain(message.resolved.iter().map(|one| alert(one, (now - SKEW).max(now.min(one.since)))))
+        .collect()
 }
 
 /// The worst findings come first.
@@ -138,7 +142,7 @@ mod tests {
         assert_eq!(encoded(Format::Ntfy, &message).body, "critical A: full\n  next: do this");
         let alerts: Value = serde_json::from_str(&encoded(Format::Alertmanager, &message).body).unwrap();
         let ends: Vec<_> = alerts.as_array().unwrap().iter().map(|alert| alert["endsAt"].clone()).collect();
-        assert_eq!(ends, ["1970-01-02T01:00:00Z", "1970-01-02T01:00:00Z", "1970-01-01T01:00:00Z"]);
+        assert_eq!(ends, ["1970-01-02T01:00:00Z", "1970-01-02T01:00:00Z", "1970-01-01T00:59:00Z"]);
     }
 
     #[test]

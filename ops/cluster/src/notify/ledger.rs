@@ -1,6 +1,8 @@
 //! Keeps what a receiver has got in a ConfigMap, so that the next leader neither repeats a finding nor forgets to resolve it.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use json_tree::{Value, json};
@@ -11,14 +13,18 @@ use runtime::{Client, Resource};
 use super::plan::{Alert, Alerts, Id, Message};
 
 const NAME: &str = "kontiki-notified";
+/// The file in the data directory with what is not in the ConfigMap yet. The repair of an outage often restarts the server.
+const FILE: &str = "notified.json";
+/// The file always has at least this size, so that it can be rewritten on a full disk.
+const FILE_BYTES: usize = 32 << 10;
 const MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
 const WRITE_MAX: Duration = Duration::from_secs(5);
 
 /// What this server has sent and could not record yet. It also sends while the cluster cannot write.
-#[derive(Default)]
 pub(super) struct Ledger {
+    file: PathBuf,
     /// The fingerprint of the receiver.
-    pub(super) receiver: String,
+    receiver: String,
     /// `None` for a resolved alert.
     unsaved: BTreeMap<Id, Option<Alert>>,
 }
@@ -55,8 +61,38 @@ pub(super) async fn write(
 }
 
 impl Ledger {
-    pub(super) fn of(receiver: String) -> Self {
-        Self { receiver, unsaved: BTreeMap::new() }
+    /// A file that is missing or damaged has no alerts. At worst, one is then sent again or not resolved.
+    pub(super) fn open(dir: &Path) -> Self {
+        let file = dir.join(FILE);
+        let kept: Option<(String, Vec<_>)> =
+            std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let (receiver, unsaved) = kept.unwrap_or_default();
+        Self { file, receiver, unsaved: BTreeMap::from_iter(unsaved) }
+    }
+
+    /// Returns whether the receiver is another one than before. That has got nothing from this server.
+    pub(super) async fn select(&mut self, receiver: String) -> bool {
+        let is_other = self.receiver != receiver;
+        if is_other {
+            (self.receiver, self.unsaved) = (receiver, BTreeMap::new());
+            self.keep().await;
+        }
+        is_other
+    }
+
+    async fn keep(&self) {
+        let (file, text) =
+            (self.file.clone(), json!([self.receiver, Vec::from_iter(&self.unsaved)]).to_string());
+        let writing = tokio::task::spawn_blocking(move || {
+            let mut file = std::fs::File::options().write(true).create(true).truncate(false).open(file)?;
+            let mut bytes = text.into_bytes();
+            bytes.resize(bytes.len().max(FILE_BYTES).max(file.metadata()?.len() as usize), b' ');
+            file.write_all(&bytes).and_then(|()| file.sync_data())
+        });
+        // A disk that hangs or fails must not keep its finding from being sent.
+        if !matches!(tokio::time::timeout(WRITE_MAX, writing).await, Ok(Ok(Ok(())))) {
+            tracing::warn!(file = %self.file.display(), "cannot record the notifications");
+        }
     }
 
     /// The alerts that the receiver has got and that are not resolved.
@@ -75,9 +111,13 @@ impl Ledger {
         sent
     }
 
-    pub(super) fn add(&mut self, Message { new, resolved, .. }: Message) {
+    pub(super) async fn add(&mut self, Message { new, resolved, .. }: Message) {
+        if new.is_empty() && resolved.is_empty() {
+            return;
+        }
         self.unsaved.extend(new.into_iter().map(|alert| (alert.id.clone(), Some(alert))));
         self.unsaved.extend(resolved.into_iter().map(|alert| (alert.id, None)));
+        self.keep().await;
     }
 
     /// After a failure, the next call tries again.
@@ -88,7 +128,10 @@ impl Ledger {
         let alerts = json!(Vec::from_iter(self.sent(&view).into_values())).to_string();
         let revision = stored(&view, NAME).map(|(_, revision)| revision);
         match write(client, NAME, json!({"receiver": self.receiver, "alerts": alerts}), revision).await {
-            Ok(()) => self.unsaved.clear(),
+            Ok(()) => {
+                self.unsaved.clear();
+                self.keep().await;
+            }
             Err(error) => tracing::debug!(error, "cannot record the notifications, retrying"),
         }
     }
