@@ -277,6 +277,13 @@ async fn people_come_first_and_a_reader_learns_only_of_objects_that_it_may_read(
     let of_zoe = |text: &str| versions.lines().any(|row| row.contains(" zoe ") && row.contains(text));
     ensure!(of_zoe("deleted, completed by system:") && of_zoe("deletion requested"), "{versions}");
 
+    // The owner was gone before, so its deletion is not the cause.
+    let late = json!({"metadata": {"name": "late", "ownerReferences": [owner]}});
+    cluster.must(ROBOT, "POST", maps, &late).await?;
+    let is_collected = || Ok(cluster.run("history configmap/late")?.contains("garbage-collector"));
+    Wait::MINUTE.block_until("the ConfigMap is collected", is_collected)?;
+    ensure!(!cluster.run("history configmap/late")?.contains("zoe"));
+
     let binding = json!({
         "metadata": {"name": "reader"}, "subjects": [{"kind": "User", "name": "reader"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},

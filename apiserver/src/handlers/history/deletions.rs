@@ -14,7 +14,7 @@ use access::rbac::Attributes;
 use json_tree::json;
 use kinds::tree;
 use mvcc::{ChangeKind, Entry, Key, Origin, Revision};
-use raft_store::past::{Reader, Record};
+use raft_store::past::{Reader, Record, Scope};
 use schema::Tree;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -113,13 +113,11 @@ impl<'a> Deletions<'a> {
             let Some(request) = &cause.request else { break };
             let origin = request.origin.as_deref();
             let Some(origin) = origin.filter(|_| automatic::actor(origin) == Actor::Component) else { break };
-            let mut earlier = None;
-            for candidates in self.candidates(request, origin)? {
-                earlier = self.latest(candidates, request.revision)?;
-                if earlier.is_some() {
-                    break;
-                }
-            }
+            let [direct, containing] = self.candidates(request, origin)?;
+            let earlier = match self.latest(direct, request.revision)? {
+                Some(earlier) if self.depended(request, &earlier)? => Some(earlier),
+                _ => self.latest(containing, request.revision)?,
+            };
             let Some(earlier) = earlier else { break };
             cause = earlier;
         }
@@ -173,6 +171,28 @@ impl<'a> Deletions<'a> {
             _ => Vec::new(),
         };
         Ok([direct, Vec::from_iter(named("namespaces", "", namespace, ""))])
+    }
+
+    /// Whether an object was bound to go when the earlier request was made. Otherwise a later write has caused its deletion: one that
+    /// has given it an owner that was gone, or has changed the policy of a retained volume.
+    fn depended(&mut self, request: &Record, earlier: &Cause) -> ApiResult<bool> {
+        let (Some(earlier), Some(last)) = (&earlier.request, request.previous().map_err(unreadable)?) else {
+            return Ok(true);
+        };
+        if last.revision < earlier.revision {
+            return Ok(true);
+        }
+        self.searches += 1;
+        let reader = self.reader.get_or_insert_with(|| super::reader(self.context));
+        let view = reader.view_at(&[Scope::of(&request.key)], earlier.revision).map_err(unreadable)?;
+        let then =
+            view.and_then(|view| view.get(&request.key)).filter(|then| then.object.uid == last.object.uid);
+        let Some(then) = then else { return Ok(false) };
+        if &*request.key.resource == "persistentvolumes" {
+            let volume = self.context.server.codec.stored_tree(&then.object).unwrap_or_default();
+            return Ok(tree::str_at(&volume, "spec.persistentVolumeReclaimPolicy") == "Delete");
+        }
+        Ok(last.object.owners.iter().all(|owner| then.object.owners.contains(owner)))
     }
 
     /// The deletion that began last. An object with several owners goes with the last of them.
