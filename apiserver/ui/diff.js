@@ -51,7 +51,9 @@ export function hunks(before, after) {
 export function merge(base, ours, theirs) {
   const [own, other] = [hunks(base, ours), hunks(base, theirs)].map((all) => all.flatMap(byLine));
   /** @type {(one: Hunk, two: Hunk) => boolean} */
-  const overlap = (one, two) => (one.start < two.end && two.start < one.end) || (one.start === two.start && one.end === two.end);
+  const overlap = (one, two) => (one.start < two.end && two.start < one.end) ||
+    // Two insertions at one place are both kept, unless they are equal.
+    (one.start === two.start && one.end === two.end && one.lines.join("\n") === two.lines.join("\n"));
   const free = other.filter((hunk) => !own.some((one) => overlap(one, hunk)));
   let position = 0;
   const lines = [...own, ...free].sort((one, two) => one.start - two.start || one.end - two.end).flatMap((hunk) => {

@@ -79,9 +79,13 @@ function roots(all, parameters, hasNamespaces) {
   /** @param {Json} object */
   const owner = ({ metadata }) => metadata.ownerReferences?.find(({ uid }) => known.has(uid))?.uid;
   const owned = new Map(groups(objects, owner));
+  /** @type {(object: Json, depth: number) => number} A failing pod moves its owners to the front. */
+  const worst = ({ state, metadata }, depth) => (depth < DEPTH_MAX ? owned.get(metadata.uid) ?? [] : [])
+    .reduce((rank, child) => Math.min(rank, worst(child, depth + 1)), ORDER[state.tone]);
+  const ranks = new Map(objects.map((object) => [object, worst(object, 1)]));
   const below = (uid) => {
     const isPast = ({ kind, spec, metadata }) => metadata.ownerReferences && kind === "ReplicaSet" && !spec.replicas && !owned.has(metadata.uid);
-    return (owned.get(uid) ?? []).filter((child) => !isPast(child)).sort((one, other) => ORDER[one.state.tone] - ORDER[other.state.tone]);
+    return (owned.get(uid) ?? []).filter((child) => !isPast(child)).sort((one, other) => Number(ranks.get(one)) - Number(ranks.get(other)));
   };
   // Owners can form a circle, which the parameter `owner` could enter.
   const level = (children, depth, more) => children.length > 0 && h("ul", { class: "tree" }, children.map((child) => {

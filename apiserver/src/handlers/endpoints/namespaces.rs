@@ -12,10 +12,16 @@ const NAMES_MAX: usize = 500;
 
 pub(super) fn report(context: &Context) -> ApiResult<Tree> {
     let resource = context.query.text("resource");
-    if resource.is_empty() {
-        return Err(ApiError::BadRequest("the parameter resource must name a resource, such as pods".into()));
+    if !context.catalog.stored_as(resource).is_some_and(|kind| kind.resource.namespaced) {
+        return Err(ApiError::BadRequest(
+            "the parameter resource must name a namespaced resource, such as pods".into(),
+        ));
     }
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+    // A permission for the whole cluster is none to learn the names of all namespaces.
+    if context.check(&Attributes::resource("list", group, plural)).is_ok() {
+        return Ok(json!({"names": [], "isCut": false}));
+    }
     let (view, mut names) = (context.server.store.view(), Vec::new());
     for entry in view.list("namespaces", None, None) {
         context.spend(0)?;
