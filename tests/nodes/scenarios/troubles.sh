@@ -104,10 +104,11 @@ repair_nameserver() { rm mute; }
 # A volume is not mounted
 
 provoke_configmap() { mounting reader 'configMap: {name: files}'; }
-repair_configmap() { kubectl create configmap files; }
+# A node retries a mount with a pause that grows to two minutes. Until then, the finding is true.
+repair_configmap() { kubectl create configmap files && runs reader; }
 
 provoke_secret() { mounting confidant 'secret: {secretName: words}'; }
-repair_secret() { kubectl create secret generic words; }
+repair_secret() { kubectl create secret generic words && runs confidant; }
 
 provoke_class() {
     claim classless 'storageClassName: absent'
@@ -234,8 +235,8 @@ verify() {
 repeatedly verify 10 verify
 judge clean || judge clean
 
-together large taint selector image exit gate scheduler quota headless endpoints nameserver configmap secret class provisioner \
-    cordon attach driver
+together large taint selector image exit gate scheduler quota headless endpoints nameserver class provisioner cordon attach driver \
+    configmap secret
 cease nameserver
 together lists fight webhook crowd
 together memory
