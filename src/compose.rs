@@ -54,7 +54,6 @@ use prepared::Prepared;
 pub use addressing::{Addressing, NodePortAddresses};
 pub use agent::{Agent, AgentConfig};
 pub use audit::Audit;
-pub use dev::DevOptions;
 pub use for_tests::TestServer;
 pub use node::{Node, Profile};
 
@@ -118,6 +117,13 @@ pub struct Extras {
     pub given: FlagSettings,
     /// Set for a server for tests.
     pub dev: Option<DevOptions>,
+}
+
+/// The options of a server for tests. Only such a server saves states.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DevOptions {
+    /// The number of generated nodes. Without it, the simulated nodes of the data directory stay as they are.
+    pub nodes: Option<u32>,
 }
 
 /// Authentication and authorization of requests.

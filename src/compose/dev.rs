@@ -12,20 +12,13 @@ use raft_store::{Store, View};
 use runtime::panics::restarting;
 use tokio_util::sync::CancellationToken;
 
-use super::{Server, ServerConfig};
+use super::{DevOptions, Server, ServerConfig};
 
 /// Longest time for which the first write of a client waits for the objects of a new cluster.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
 /// Time for the nodes to become ready, and the further time for each of them.
 const NODES_WAIT: (Duration, Duration) = (Duration::from_secs(60), Duration::from_millis(500));
 const LEASES: &str = "leases.coordination.k8s.io";
-
-/// The options of a server for tests. Only such a server saves states.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct DevOptions {
-    /// The number of generated nodes. Without it, the simulated nodes of the data directory stay as they are.
-    pub nodes: Option<u32>,
-}
 
 /// The components whose first writes belong to the state `start`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

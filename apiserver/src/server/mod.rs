@@ -18,6 +18,7 @@ mod notice;
 pub mod proxy;
 #[cfg(test)]
 mod read_costs;
+mod saved_states;
 mod settings;
 mod trust;
 
