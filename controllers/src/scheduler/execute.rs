@@ -82,9 +82,15 @@ impl Scheduler {
         };
         let cancel = self.cancel.clone();
         tokio::spawn(async move {
-            // The snapshot may still count the pod, or keep volumes and devices for it.
-            if panics::contained(COMPONENT, key, executing).await.is_none() {
-                cancel.cancel();
+            let executing = panics::contained(COMPONENT, key, executing);
+            tokio::select! {
+                biased;
+                // The next scheduler decides again, and the server may already refuse the writes of this one.
+                () = cancel.cancelled() => {}
+                // After a panic, the snapshot may still count the pod, or keep volumes and devices for it.
+                ended = executing => if ended.is_none() {
+                    cancel.cancel();
+                },
             }
         });
     }
