@@ -6,6 +6,7 @@ mod idle;
 mod kinds;
 mod lists;
 mod network;
+mod reset;
 mod scheduler;
 mod slices;
 mod start;
@@ -35,6 +36,8 @@ pub struct Subject {
 pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
     if options.kubeconfig.is_none() {
         case(table, options, &["dev_ready"], async |table| start::dev_ready(options, table).await).await;
+        case(table, options, &reset::RESETS, async |table| reset::resets(options, table).await).await;
+        case(table, options, &reset::NODES, async |table| reset::nodes(options, table).await).await;
         case(table, options, &["node_ready"], async |table| start::node_ready(options, table).await).await;
         let cluster = ["cluster_ready", "cluster_server_rss", "cluster_agent_rss"];
         case(table, options, &cluster, async |table| start::cluster(options, table).await).await;

@@ -27,9 +27,9 @@ pub struct Kontiki {
 
 impl Kontiki {
     /// Starts `kontiki dev` and waits until it prints the path of its kubeconfig.
-    pub fn dev(program: &Path) -> anyhow::Result<Self> {
+    pub fn dev(program: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         let folder = TempDir::new()?;
-        Self::spawn(Command::new(program).arg("dev"), folder)
+        Self::spawn(Command::new(program).arg("dev").args(flags), folder)
     }
 
     /// Starts `kontiki server --no-agent` with a separate data directory. All writes are durable, as upstream's are.

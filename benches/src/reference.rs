@@ -15,6 +15,8 @@ const BACKUP_RSS: Option<f64> = Some(300.0);
 type Row = (&'static str, usize, &'static str, &'static str, &'static str, Option<f64>);
 const ROWS: &[Row] = &[
     ("dev_ready", 0, "2.1-2.4", "", "", Some(0.25)),
+    ("dev_reset", 0, "", "", "", Some(100.0)),
+    ("dev_reset_of_10000", 0, "", "", "", Some(100.0)),
     ("node_ready", 0, "", "", "", Some(3.0)),
     ("cluster_ready", 0, "", "", "", Some(5.0)),
     ("cluster_server_rss", 0, "", "", "", Some(80.0)),

@@ -22,7 +22,7 @@ pub(super) async fn dev_ready(options: &Options, table: &mut Table) -> anyhow::R
     let mut seconds = Vec::new();
     for _ in 0..if options.quick { 1 } else { RUNS } {
         options.turn.pass().await;
-        let kontiki = Kontiki::dev(&options.kontiki)?;
+        let kontiki = Kontiki::dev(&options.kontiki, &[])?;
         let mut connection = Target::new(&kubeconfig::read(&kontiki.kubeconfig)?)?.connect().await?;
         let answer = connection.send(&Call::get("/readyz")).await?;
         ensure!(answer.head == b"ok", "/readyz answers {}", String::from_utf8_lossy(&answer.head));

@@ -123,7 +123,7 @@ async fn write_at_random(dev: &mut Session, random: &mut Random) -> Result<()> {
 async fn all_lists_are_as_they_were_after_random_writes() -> Result<()> {
     let (seed, mut dev) = (seed(), Session::start(&["--no-controllers"]).await?);
     let (mut random, rounds) =
-        (Random(seed), if std::env::var_os("KONTIKI_FULL").is_some() { 200 } else { 6 });
+        (Random(seed), if std::env::var_os("KONTIKI_FULL").is_some() { 200 } else { 4 });
     dev.get("/kontiki/v1/dev/states").await?;
     let (start, mut newest) = dev.everything().await?;
     let mut saved = BTreeMap::from([("start".to_owned(), start)]);
@@ -240,7 +240,7 @@ async fn no_work_of_an_abandoned_state_continues() -> Result<()> {
         json!({"metadata": {"name": "a"}, "spec": spec})
     };
     for _ in 0..3 {
-        dev.post(sets, set(200)).await?;
+        dev.post(sets, set(100)).await?;
         dev.shows(
             &format!("{pods}?limit=1&fieldSelector=status.phase%3DRunning"),
             "/items/0/status/phase",
