@@ -125,7 +125,7 @@ async fn run(client: Client, options: Options, proxy: &Arc<Proxy>, serving: &mut
                 ((proxy.clone(), workers.clone()), open.entry((node_port, address.clone())));
             let ranges = options.node_ports.clone();
             let serving =
-                async move { accept::serve(listen(node_port).await, ranges, shared, address).await };
+                async move { accept::serve(open_port(node_port).await, ranges, shared, address).await };
             entry.or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(serving)));
         }
         tokio::select! {
@@ -141,7 +141,7 @@ async fn run(client: Client, options: Options, proxy: &Arc<Proxy>, serving: &mut
 }
 
 /// Listens on a node port, and reports that as a trouble for as long as it waits for it.
-async fn listen(port: u16) -> tokio::net::TcpListener {
+async fn open_port(port: u16) -> tokio::net::TcpListener {
     let mut listening = std::pin::pin!(netproxy::listen::on(port, true, "ingress"));
     loop {
         match tokio::time::timeout(PORT_NOTED_EVERY, &mut listening).await {

@@ -40,8 +40,10 @@ use sources::{Gap, Sources};
 /// How long a status waits for a check. The check continues, and a later status uses its result.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 const RUN_MAX: Duration = Duration::from_secs(60);
-/// A check that takes longer is expensive. The answers of a small cluster are always new.
+/// A check is expensive if it takes longer, in a status that reads more. The answers of a small cluster are always new, also on a
+/// busy host.
 const CHEAP_MAX: Duration = Duration::from_millis(500);
+const CHEAP_BYTES_MAX: usize = 4 << 20;
 /// The result of an expensive check is reused for this many times as long as it took, so that the viewers of the page take only
 /// a share of a thread, but not for so long that a finding would come more than a minute late.
 const REUSE_FACTOR: u32 = 10;
@@ -112,6 +114,7 @@ struct Runs {
 struct Finished {
     outcome: Outcome,
     took: Duration,
+    is_expensive: bool,
     ended: Instant,
 }
 
@@ -157,7 +160,9 @@ impl Inspector {
             let checking =
                 runtime::panics::contained("status", name, tokio::time::timeout(RUN_MAX, check(&sources)));
             let checked = checking.await.map_or(Err(Gap::Panicked), |ended| ended.unwrap_or(Err(Gap::Late)));
-            let finished = |outcome| Finished { outcome, took: began.elapsed(), ended: Instant::now() };
+            let took = began.elapsed();
+            let is_expensive = took > CHEAP_MAX && sources.read_bytes() > CHEAP_BYTES_MAX;
+            let finished = |outcome| Finished { outcome, took, is_expensive, ended: Instant::now() };
             inspector.runs().insert(name, Runs { running: None, last: checked.clone().ok().map(finished) });
             checked
         });
@@ -171,11 +176,11 @@ impl Inspector {
 
 impl Finished {
     fn is_fresh(&self) -> bool {
-        self.took > CHEAP_MAX && self.ended.elapsed() < (self.took * REUSE_FACTOR).min(REUSE_MAX)
+        self.is_expensive && self.ended.elapsed() < (self.took * REUSE_FACTOR).min(REUSE_MAX)
     }
 
     fn stands_in(&self) -> bool {
-        self.took > WAIT_MAX / 2 && self.ended.elapsed() < SLOW_REUSE_MAX
+        self.is_expensive && self.took > WAIT_MAX / 2 && self.ended.elapsed() < SLOW_REUSE_MAX
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads objects for the checks, one page at a time. A list that several checks need is read once for a status.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
@@ -49,6 +50,7 @@ pub(super) enum Gap {
 pub(super) struct Sources {
     pub(super) client: kube::Client,
     pub(super) circumstances: Circumstances,
+    read_bytes: AtomicUsize,
     nodes: OnceCell<Result<Vec<Object>, Gap>>,
     renewals: OnceCell<Result<BTreeMap<String, Renewal>, Gap>>,
     services: OnceCell<Result<BTreeMap<Key, Object>, Gap>>,
@@ -134,7 +136,21 @@ impl Gap {
 impl Sources {
     pub(super) fn new(client: kube::Client, circumstances: Circumstances) -> Self {
         let (nodes, renewals, services, backends, warnings) = Default::default();
-        Self { client, circumstances, nodes, renewals, services, backends, warnings }
+        Self {
+            client,
+            circumstances,
+            read_bytes: AtomicUsize::new(0),
+            nodes,
+            renewals,
+            services,
+            backends,
+            warnings,
+        }
+    }
+
+    /// The size of the responses so far.
+    pub(super) fn read_bytes(&self) -> usize {
+        self.read_bytes.load(Relaxed)
     }
 
     pub(super) fn now(&self) -> Timestamp {
@@ -280,7 +296,9 @@ impl Sources {
         let refused = |error: kube::Error| Gap::of(&resource.plural, &error);
         let request = http::Request::get(path).header(http::header::ACCEPT, accept).body(Vec::new());
         let request = request.map_err(|error| refused(kube::Error::HttpError(error)))?;
-        runtime::client::decode(&self.client.request_text(request).await.map_err(refused)?).map_err(refused)
+        let response = self.client.request_text(request).await.map_err(refused)?;
+        self.read_bytes.fetch_add(response.len(), Relaxed);
+        runtime::client::decode(&response).map_err(refused)
     }
 }
 
