@@ -11,6 +11,7 @@ mod certificates;
 mod conventions;
 mod dev;
 mod for_tests;
+mod health;
 mod host_shutdown;
 mod kubelet;
 mod leading;

@@ -27,7 +27,7 @@ use raft_store::{Options, Seams, Store};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{Access, Administrator, ServerConfig, metrics};
+use super::{Access, Administrator, ServerConfig, health, metrics};
 
 /// A server whose API is about to answer.
 pub(super) struct Prepared {
@@ -98,11 +98,12 @@ impl Prepared {
         peers.as_ref().map_or(Ok(()), Peers::keep)?;
         let member = peers.as_ref().map(Peers::member);
         inventory.inspect(|found| found.record(&server_start(&config), (member, &cluster), &tokens));
-        let reporter = metrics::report(&config, &mut api_config, &backups, keys.as_ref(), peers.as_ref());
+        let reporter = health::report(&config, &mut api_config, &backups, keys.as_ref(), peers.as_ref());
         if let Some(peers) = &peers {
             peers.serve(&store, &peering)?;
             peers.admitted(&store).await?;
-            let (pages, accepted) = peers.pages(&material.authority, backups.clone(), ask_keys, reporter.page())?;
+            let (pages, accepted) =
+                peers.pages(&material.authority, backups.clone(), ask_keys, reporter.page())?;
             (api_config.own_pages, server_token) = (Some(pages), Some(accepted));
             advertising.authority_pem = Some(material.authority.certificate_pem());
             renewal.add_peers(peers.material());
