@@ -101,17 +101,25 @@ impl Planner<'_> {
                 None if (i64::from(first)..=i64::from(last)).contains(&port) => continue,
                 None => format!("the range is {first}-{last} now"),
             };
-            self.warn(key, format!("gets another node port than {port}, because {why}"));
-            let free = match way {
-                Way::Restore => Some(self.free_port().ok_or_else(|| Refusal {
-                    what: format!("{} needs another node port than {port}, and none is free", shown(key)),
-                    fix: "widen the setting service-node-port-range, and repeat the command".to_owned(),
-                })?),
-                _ => None,
+            // An earlier command may have replaced the port already, and clients use that one now.
+            let used = held(&draft.object).ports;
+            let kept = own.iter().copied().find(|own| draft.is_continued && !used.contains(own));
+            let what = kept.map_or("gets another node port than".to_owned(), |kept| {
+                format!("keeps its present node port {kept} instead of")
+            });
+            self.warn(key, format!("{what} {port}, because {why}"));
+            let free = match kept {
+                None if way == Way::Restore => {
+                    Some(self.free_port().map(i64::from).ok_or_else(|| Refusal {
+                        what: format!("{} needs another node port than {port}, and none is free", shown(key)),
+                        fix: "widen the setting service-node-port-range, and repeat the command".to_owned(),
+                    })?)
+                }
+                kept => kept,
             };
             let replace = |parent: &mut Value, field: &str| match free {
                 _ if parent[field] != port => {}
-                Some(free) => set(parent, field, i64::from(free)),
+                Some(free) => set(parent, field, free),
                 None => drop(remove(parent, field)),
             };
             replace(&mut draft.object["spec"], "healthCheckNodePort");

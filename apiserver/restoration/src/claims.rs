@@ -3,11 +3,11 @@
 
 use std::ops::Range;
 
-use api_objects::tree::{list_at, str_at};
+use api_objects::tree::{list_at, set, str_at};
 use json_tree::Value;
 use mvcc::Key;
 
-use crate::state::{STATEFUL_SETS, VOLUMES};
+use crate::state::{PODS, STATEFUL_SETS, VOLUMES};
 use crate::{Draft, Planner};
 
 const WHEN_DELETED: &str = "spec.persistentVolumeClaimRetentionPolicy.whenDeleted";
@@ -46,6 +46,30 @@ impl Planner<'_> {
         if has_claims(key, present) && str_at(object, WHEN_SCALED) == "Delete" && loses_pods(present, object)
         {
             self.remark(key, "loses pods, and its policy deletes their claims");
+        }
+    }
+
+    /// A set that returns adopts the pods that a later one has left behind, and deletes those that it does not need.
+    pub(crate) fn spare_adopted_claims(&mut self, draft: &mut Draft<'_>) {
+        let key = draft.key;
+        if draft.is_continued
+            || !has_claims(key, &draft.object)
+            || str_at(&draft.object, WHEN_SCALED) != "Delete"
+        {
+            return;
+        }
+        let (kept, prefix) = (ordinals(&draft.object), format!("{}-", key.name));
+        let has_surplus = self.request.now.objects(PODS, Some(&key.namespace)).any(|pod| {
+            let ordinal =
+                pod.key.name.strip_prefix(prefix.as_str()).and_then(|rest| rest.parse::<u64>().ok());
+            pod.owners.is_empty() && ordinal.is_some_and(|ordinal| !kept.contains(&ordinal))
+        });
+        if has_surplus {
+            set(&mut draft.object, WHEN_SCALED, "Retain");
+            self.warn(
+                key,
+                "adopts more pods than it needs and deletes them; it gets whenScaled: Retain, because its earlier policy deletes their claims",
+            );
         }
     }
 

@@ -72,7 +72,7 @@ impl Planner<'_> {
         }
         Err(Obstacle::new(
             format!("it is a token of {}, which is gone", shown(&account)),
-            format!("{}, and repeat the command", self.retrieval(&account)),
+            self.then_again(&self.retrieval(&account), key),
         ))
     }
 

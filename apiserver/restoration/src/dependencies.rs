@@ -10,7 +10,7 @@ use mvcc::{Key, View};
 use crate::permissions::listed;
 use crate::state::{
     ACCOUNTS, CLAIMS, CONFIG_MAPS, CRON_JOBS, DAEMON_SETS, DEFINITIONS, DEPLOYMENTS, JOBS, NODES, PODS,
-    REPLICA_SETS, SECRETS, SERVICES, STATEFUL_SETS, VOLUMES, controller, retain, shown,
+    REPLICA_SETS, SECRETS, SERVICES, STATEFUL_SETS, VOLUMES, controller, is_ending, retain, shown,
 };
 use crate::{Decision, Draft, Obstacle, Planner, Request, Way, runs};
 
@@ -61,7 +61,7 @@ impl Planner<'_> {
             None => Ok(()),
             Some(class) => Err(Obstacle::new(
                 format!("it needs {}, which does not exist", shown(class)),
-                format!("{}, and repeat the command", self.retrieval(class)),
+                self.then_again(&self.retrieval(class), key),
             )),
         }
     }
@@ -89,16 +89,21 @@ impl Planner<'_> {
     pub(crate) fn announce_dependencies(&mut self, key: &Key) {
         let Request { now, way, .. } = self.request;
         // A pod that stays can lose what it uses, and no controller replaces one without an owner.
-        let is_kept_pod = self.plan.decisions[key] == Decision::Keep && &*key.resource == PODS;
-        let Some(object) = (self.is_written(key) || is_kept_pod).then(|| self.after(key)).flatten() else {
-            return;
-        };
+        let is_kept_pod = self.plan.decisions.get(key) == Some(&Decision::Keep) && &*key.resource == PODS;
+        // A workload does not run without what it needs, also if it is unchanged.
+        let is_workload =
+            [DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, CRON_JOBS, JOBS].contains(&&*key.resource);
+        let is_checked = self.is_written(key) || is_kept_pod || is_workload;
+        let Some(object) = is_checked.then(|| self.after(key)).flatten() else { return };
         if [PODS, REPLICA_SETS, JOBS].contains(&&*key.resource)
             && (controller(&object).is_some() || runs::has_finished(&object))
         {
             return;
         }
         let mut missing = needs(key, &object);
+        if !is_kept_pod {
+            self.announce_unusable_claims(key, &object, &missing);
+        }
         missing.retain(|needed| {
             let is_visible = needed.namespace.is_empty()
                 || needed.namespace == key.namespace
@@ -128,6 +133,33 @@ impl Planner<'_> {
             missing_class(now.view, &object).filter(|_| &*key.resource == CLAIMS && is_unbound)
         {
             self.warn(key, text);
+        }
+    }
+
+    /// A claim that is written has its own warnings.
+    fn announce_unusable_claims(&mut self, key: &Key, object: &Value, needed: &BTreeSet<Key>) {
+        let now = self.request.now;
+        let mut claims: Vec<&Key> = needed.iter().filter(|needed| &*needed.resource == CLAIMS).collect();
+        if &*key.resource == STATEFUL_SETS {
+            for claim in now.objects(CLAIMS, Some(&key.namespace)) {
+                claims.extend(crate::is_claim_of(object, &claim.key.name).then_some(&claim.key));
+            }
+        }
+        for name in claims {
+            let Some(claim) = (!self.is_written(name)).then(|| self.after(name)).flatten() else { continue };
+            let has_volume = !str_at(&claim, "spec.volumeName").is_empty();
+            let problem = match str_at(&claim, "status.phase") {
+                _ if is_ending(&claim) => {
+                    "is being deleted; delete the pods that use it, and then bring it back"
+                }
+                "Lost" => "has lost its volume; delete it, and create it again",
+                "Pending" if has_volume => "waits for its volume; see why with kubectl describe",
+                _ if !has_volume && missing_class(now.view, &claim).is_some() => {
+                    "gets no volume; create its storage class"
+                }
+                _ => continue,
+            };
+            self.warn(key, format!("needs {}, which {problem}", shown(name)));
         }
     }
 

@@ -198,6 +198,8 @@ impl<'a> Planner<'a> {
         self.assign_addresses(&mut draft, &earlier)?;
         self.limit_runs(&mut draft, &earlier);
         self.spare_claims(&draft, &earlier);
+        self.spare_adopted_claims(&mut draft);
+        self.outdate_adopted_pods(&mut draft);
         self.keep_default_class(&mut draft);
         self.check_definition(&mut draft)?;
         if self.request.way == Way::Restore && !lives::count_generation(&mut draft) {
@@ -219,6 +221,9 @@ impl<'a> Planner<'a> {
             self.announce_readers(&key);
         }
         for key in self.request.keys {
+            if !self.plan.decisions.contains_key(key) {
+                self.announce_dependencies(key);
+            }
             self.announce_rollout(key);
         }
     }
@@ -276,6 +281,16 @@ impl<'a> Planner<'a> {
     /// Whether the present object is deleted, or replaced by one with another uid.
     fn goes(&self, key: &Key) -> bool {
         self.request.now.uid(key).is_some_and(|uid| self.uid_after(key) != Some(uid))
+    }
+
+    /// A step, and how an object that was left out comes back afterwards. A namespace cannot be undeleted twice.
+    fn then_again(&self, step: &str, key: &Key) -> String {
+        match self.request.way {
+            Way::Undelete if !self.is_named(key) => {
+                format!("{step}; then run: kontiki undelete {}", state::arguments(key))
+            }
+            _ => format!("{step}; then repeat the command"),
+        }
     }
 
     /// The step that brings back an object that was not selected.

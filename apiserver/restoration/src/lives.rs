@@ -112,6 +112,20 @@ fn keep_conditions(node: &mut Value, present: &Value, earlier: &Value) {
 }
 
 impl Planner<'_> {
+    /// A DaemonSet that returns must not take the pods that another one has left behind for up to date.
+    pub(crate) fn outdate_adopted_pods(&self, draft: &mut Draft<'_>) {
+        if draft.is_continued || &*draft.key.resource != DAEMON_SETS {
+            return;
+        }
+        let pods =
+            self.request.now.objects(PODS, Some(&draft.key.namespace)).filter(|pod| pod.owners.is_empty());
+        let highest = pods.filter_map(|pod| pod.label("pod-template-generation")?.parse::<u32>().ok()).max();
+        if let Some(highest) = highest {
+            draft.object["metadata"]["annotations"][TEMPLATE_GENERATION] =
+                (u64::from(highest) + 1).to_string().into();
+        }
+    }
+
     pub(crate) fn draft<'k>(&mut self, key: &'k Key, earlier: &Value) -> Draft<'k> {
         let (Request { now, then, way, .. }, resource) = (self.request, &*key.resource);
         let present = now.get(key);

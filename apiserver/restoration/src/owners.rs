@@ -8,7 +8,7 @@ use json_tree::Value;
 use mvcc::Key;
 
 use crate::selection::DERIVED;
-use crate::state::{DEFINITIONS, JOBS, controller, is_ending, shown};
+use crate::state::{DEFINITIONS, JOBS, PODS, REPLICA_SETS, controller, is_ending, shown};
 use crate::{Decision, Draft, Planner, Request, Way};
 
 const REFERENCES: &str = "metadata.ownerReferences";
@@ -86,6 +86,14 @@ impl Planner<'_> {
                 "has the controller {kind} {name}, which may change, replace or delete it at once; consider bringing that back instead"
             );
             self.remark(key, text);
+        } else if self.is_named(key)
+            && controller(earlier).is_some()
+            && [PODS, REPLICA_SETS].contains(&&*key.resource)
+        {
+            self.remark(
+                key,
+                "gets the controller that selects its labels, if there is one, which may delete it at once",
+            );
         }
     }
 

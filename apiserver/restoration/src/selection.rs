@@ -106,7 +106,8 @@ impl Planner<'_> {
         let Some(stored) = then.object(key).or_else(|| now.object(key)) else { return false };
         // These Endpoints name no owner. The earlier ones would lead to addresses that other pods have now.
         if &*key.resource == "endpoints" && stored.label("endpoints.kubernetes.io/managed-by").is_some() {
-            return self.uid_after(&Key::new(SERVICES, key.namespace.clone(), key.name.clone())).is_some();
+            return then.has(key)
+                || self.uid_after(&Key::new(SERVICES, key.namespace.clone(), key.name.clone())).is_some();
         }
         let object = (!stored.owners.is_empty()).then(|| (then.open)(stored)).flatten().unwrap_or_default();
         // The claim or the lock of a pod ends with that pod. Without its owner, it would block the next one.

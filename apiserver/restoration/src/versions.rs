@@ -61,17 +61,17 @@ impl Planner<'_> {
         let Some(defined) = self.defined(&key.resource) else {
             return Err(match self.request.now.has(&own) {
                 true => {
-                    Obstacle::new("its definition is not established", "correct that, and repeat the command")
+                    Obstacle::new("its definition is not established", self.then_again("correct that", key))
                 }
                 false => Obstacle::new(
                     format!("it needs {}, which is gone", shown(&own)),
-                    format!("{}, and repeat the command", self.retrieval(&own)),
+                    self.then_again(&self.retrieval(&own), key),
                 ),
             });
         };
         let (definition, by_hand) = (&defined.definition, self.by_hand(key));
         if definition.terminating && way != Way::Import {
-            let fix = "wait until it is gone, bring it back, and repeat the command";
+            let fix = self.then_again("wait until it is gone, and bring it back", key);
             return Err(Obstacle::new("its definition is being deleted", fix));
         }
         let is_other = definition.namespaced == key.namespace.is_empty() || object["kind"] != definition.kind;

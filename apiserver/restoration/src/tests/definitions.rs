@@ -199,6 +199,11 @@ fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
             json!({"type": "NodePort", "ports": [{"port": 80}]}),
         );
     }
+    let repeated = [&now[..], &[service("services/web w", "10.0.0.254", 30_100, "type")]].concat();
+    run(Way::Restore, "*", &[service("services/web w", "10.0.0.5", 30_005, "type")], &repeated).is(&[
+        "! services/web keeps its present address",
+        "! services/web keeps its present node port 30100",
+    ]);
     let chosen = [service("services/web w", "10.0.0.6", 30_005, "nodePort")];
     run(Way::Restore, "*", &chosen, &now)
         .is(&["refused: services/web had the node port 30005, which services/other/rival has now"]);

@@ -264,6 +264,39 @@ fn retained_claims_are_not_deleted() {
 }
 
 #[test]
+fn a_set_that_adopts_pods_spares_their_claims_and_replaces_them() {
+    let spec = json!({"replicas": 1, "volumeClaimTemplates": [{}], "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}});
+    let (set, daemon) = ([object("statefulsets/db s", json!({"spec": spec}))], [plain("daemonsets/d d")]);
+    let left = [object("pods/d-a p", json!({"metadata": {"labels": {"pod-template-generation": "1"}}}))];
+    for way in [Way::Restore, Way::Undelete] {
+        run(way, "statefulsets/db", &set, &[plain("pods/db-0 p")]).is(&["+"]);
+        run(way, "statefulsets/db", &set, &[plain("pods/db-1 p")])
+            .is(&["+", "! statefulsets/db adopts more pods"])
+            .has("statefulsets/db", "/spec/persistentVolumeClaimRetentionPolicy/whenScaled", json!("Retain"));
+        run(way, "daemonsets/d", &daemon, &left).has(
+            "daemonsets/d",
+            "/metadata/annotations/deprecated.daemonset.template.generation",
+            json!("2"),
+        );
+    }
+}
+
+#[test]
+fn an_unchanged_workload_names_a_claim_that_it_cannot_use() {
+    let spec = json!({"volumes": [{"persistentVolumeClaim": {"claimName": "c"}}]});
+    let web = object("deployments/web d", json!({"spec": {"template": {"spec": spec}}}));
+    for (claim, problem) in [
+        (json!({"metadata": {"deletionTimestamp": NOW}}), "is being deleted"),
+        (json!({"status": {"phase": "Lost"}}), "has lost its volume"),
+        (json!({"spec": {"storageClassName": "gone"}}), "gets no volume"),
+    ] {
+        let both = [web.clone(), object("persistentvolumeclaims/c c", claim)];
+        run(Way::Restore, "*", &both, &both)
+            .is(&[&format!("! deployments/web needs persistentvolumeclaims/c, which {problem}")]);
+    }
+}
+
+#[test]
 fn a_volume_keeps_its_claim_its_status_and_its_protection() {
     let volume = |policy: &str| {
         let annotations = json!({"note": policy, "kontiki.local/used": "1"});

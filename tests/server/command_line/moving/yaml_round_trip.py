@@ -8,11 +8,14 @@ import random
 import subprocess
 import sys
 
+SCALARS = """
+    y Y n yes No on OFF true False null Null ~ = << - -- --- ... ? : # ! & * | > % @ ` , [ ] { } ' " \\
+    0 00 017 08 0o7 0O7 0x1F 0X1f 0b1 0B1 0b-1 -0b1 +1 -0 1_000 _1 1_ 0x_1 1e3 1E+3 1.e3 .5 5. -.5 1_0.5
+    .inf -.Inf +.INF .nan .NaN 1e999 12:30 1:2:3 190:20:30.15 9223372036854775808 18446744073709551616
+    2001-12-14 2001-1-2 2001-12-14T21:59:43Z a:b a#b !!str &a *a %YAML ?a -a :a a:
+"""
 WORDS = [
-    *"y Y n yes No on OFF true False null Null ~ = << - -- --- ... ? : # ! & * | > % @ ` , [ ] { } ' \" \\".split(),
-    *"0 00 017 08 0o7 0O7 0x1F 0X1f 0b1 0B1 0b-1 -0b1 +1 -0 1_000 _1 1_ 0x_1 1e3 1E+3 1.e3 .5 5. -.5 1_0.5".split(),
-    *".inf -.Inf +.INF .nan .NaN 1e999 12:30 1:2:3 190:20:30.15 9223372036854775808 18446744073709551616".split(),
-    *"2001-12-14 2001-1-2 2001-12-14T21:59:43Z a:b a#b !!str &a *a %YAML ?a -a :a a:".split(),
+    *SCALARS.split(),
     *["", " ", "  a", "a  ", "a: b", "a #b", "- a", "? a", "--- a", "a\n---\nb", "a\n...\n", "2001-12-14 21:59:43"],
     *["\n", "\n\n", "a\n", "a\n\n", "\na", " a\nb", "a\n b\n", "a \nb ", "a\n \n", "a\n  ", "#a\n#b"],
     *[
