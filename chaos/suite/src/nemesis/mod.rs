@@ -69,8 +69,10 @@ impl Nemesis<'_> {
     fn in_turn(&self, began: Instant) -> Result<()> {
         self.sleep_until(began + Duration::from_millis(self.plan.time_ms));
         for step in self.plan.steps.iter().take_while(|_| !self.stop.is_cancelled()) {
-            self.perform(step).with_context(|| format!("fault {}", step.fault.name()))?;
-            self.await_health();
+            if self.perform(step).with_context(|| format!("fault {}", step.fault.name()))? != Effect::Skipped
+            {
+                self.await_health();
+            }
             [false, true].into_iter().try_for_each(|is_mild| self.find_crashes(is_mild))?;
         }
         Ok(())
@@ -128,7 +130,7 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    fn perform(&self, step: &Step) -> Result<()> {
+    fn perform(&self, step: &Step) -> Result<Effect> {
         let active = || self.active.lock().expect("no panic while the lock is held");
         let (began, lasts) = (self.history.now(), Duration::from_millis(step.for_ms));
         let Self { bed, history, .. } = *self;
@@ -151,7 +153,7 @@ impl Nemesis<'_> {
         );
         let fact = Fact::Fault { name: step.fault.name(), detail: injection.notes.join(", "), effect };
         self.history.since(began, Outcome::Ok, fact);
-        Ok(())
+        Ok(effect)
     }
 }
 
