@@ -89,16 +89,21 @@ fn course(pod: &Pod) -> Course {
     let has_started = str_at(&pod.status, "phase") == "Running";
     let is_of_job = pod.metadata.controller().is_some_and(|owner| owner.kind == "Job");
     let held = |why: String| if has_started { Course::Unready } else { Course::Waiting(why) };
+    // A controller replaces a pod that has ended at once, so the annotation in its template would create pods without end.
+    let is_restarted = pod.metadata.controller().is_some()
+        && pod.spec["restartPolicy"] == "Always"
+        && list_at(&pod.status, "containerStatuses").iter().all(|one| at(one, "state.running").is_none());
+    let ended = |code| if is_restarted { Course::Crashing } else { Course::Ended(code) };
     match behaviour(pod) {
         "" if is_of_job && has_started => Course::Ended(0),
         "" | "running" | "gated" => Course::Ready,
         "unready" => Course::Unready,
         "pending" => held(format!("the annotation {BEHAVIOUR} keeps the pod from starting")),
         "crashing" => Course::Crashing,
-        "succeeded" => Course::Ended(0),
-        "failed" => Course::Ended(1),
+        "succeeded" => ended(0),
+        "failed" => ended(1),
         other => match other.strip_prefix("failed=").and_then(|code| code.parse::<u8>().ok()) {
-            Some(code @ 1..) => Course::Ended(code.into()),
+            Some(code @ 1..) => ended(code.into()),
             _ => held(format!(
                 "the annotation {BEHAVIOUR} has the unknown value {other:?}; there are {BEHAVIOURS}"
             )),

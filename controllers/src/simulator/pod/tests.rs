@@ -72,6 +72,21 @@ fn the_annotation_decides_how_a_pod_settles() {
 }
 
 #[test]
+fn a_pod_that_would_be_replaced_without_end_crashes_instead() {
+    let mut new = pod();
+    let owner =
+        json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "u", "controller": true});
+    new["metadata"]["ownerReferences"] = json!([owner]);
+    new["spec"]["restartPolicy"] = "Always".into();
+    let mut running = new.clone();
+    settled(&mut running);
+    for (mut tree, expected) in [(new, "Running False 1"), (running, "Failed False 0")] {
+        tree["metadata"]["annotations"] = json!({BEHAVIOUR: "failed"});
+        assert_eq!(settled(&mut tree), expected);
+    }
+}
+
+#[test]
 fn a_running_pod_follows_its_changes() {
     let written = |manager: &str| json!([{"manager": manager, "fieldsV1": {"f:status": {"f:phase": {}}}}]);
     let (deleted, resized) = (json!("2026-01-01T00:00:00Z"), json!({"requests": {"cpu": "1"}}));
