@@ -3,6 +3,7 @@
 //! A value that the cluster has assigned is replaced. One that the user has chosen is probably configured elsewhere, so the user
 //! decides which Service gets it.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use api_objects::tree::{at, carry_over, list_at, list_at_mut, remove, set, str_at, strings_at};
@@ -22,6 +23,31 @@ const SEARCHED_PORT_MIN: u16 = 10_257;
 /// The port of WireGuard between the nodes.
 const TUNNEL_PORT: u16 = 51_820;
 
+/// The present addresses of load balancers.
+#[derive(Default)]
+pub(crate) struct Balancers {
+    /// The addresses of the nodes, which Services with different ports share.
+    of_nodes: Vec<String>,
+    /// The Services at each address, with their ports.
+    holders: BTreeMap<String, Vec<(Key, Vec<i64>)>>,
+}
+
+impl Balancers {
+    fn of(now: State<'_>) -> Self {
+        let mut all = Self::default();
+        for (_, node) in now.list(NODES, None) {
+            let addresses = list_at(&node, "status.addresses").iter();
+            all.of_nodes.extend(addresses.map(|known| str_at(known, "address").to_owned()));
+        }
+        for (key, service) in now.list(SERVICES, None) {
+            for address in balanced(&service) {
+                all.holders.entry(address.to_owned()).or_default().push((key.clone(), ports(&service)));
+            }
+        }
+        all
+    }
+}
+
 impl Planner<'_> {
     pub(crate) fn assign_addresses(&mut self, draft: &mut Draft<'_>, earlier: &Value) -> Result<(), Refusal> {
         match &*draft.key.resource {
@@ -29,6 +55,15 @@ impl Planner<'_> {
                 self.assign_cluster_addresses(draft, earlier)?;
                 self.assign_node_ports(draft, earlier)?;
                 self.release_balancer(draft, earlier);
+                // An update through the API does the same. The nodes would go on serving the address.
+                let was_balanced =
+                    draft.present.as_ref().is_some_and(|it| it["spec"]["type"] == "LoadBalancer");
+                if was_balanced
+                    && draft.object["spec"]["type"] != "LoadBalancer"
+                    && self.request.way == Way::Restore
+                {
+                    set(&mut draft.object, "status", json!({"loadBalancer": {}}));
+                }
             }
             NODES if !draft.is_continued => self.release_range(draft),
             _ => {}
@@ -88,7 +123,7 @@ impl Planner<'_> {
 
     fn assign_node_ports(&mut self, draft: &mut Draft<'_>, earlier: &Value) -> Result<(), Refusal> {
         let (key, own) = (draft.key, draft.present.as_ref().map(held).unwrap_or_default().ports);
-        let Request { now, way, node_ports: (first, last), .. } = self.request;
+        let Request { now, then, way, node_ports: (first, last), .. } = self.request;
         for port in held(&draft.object).ports.into_iter().filter(|port| !own.contains(port)) {
             let is_of_check = draft.object["spec"]["healthCheckNodePort"] == port;
             let why = match holder_of_port(now, port).filter(|holder| self.holds_on(holder, key)) {
@@ -103,7 +138,9 @@ impl Planner<'_> {
             };
             // An earlier command may have replaced the port already, and clients use that one now.
             let used = held(&draft.object).ports;
-            let kept = own.iter().copied().find(|own| draft.is_continued && !used.contains(own));
+            let was_free = |port: i64| holder_of_port(then, port).is_none_or(|holder| holder == key);
+            let kept =
+                own.iter().copied().find(|own| draft.is_continued && !used.contains(own) && was_free(*own));
             let what = kept.map_or("gets another node port than".to_owned(), |kept| {
                 format!("keeps its present node port {kept} instead of")
             });
@@ -135,21 +172,18 @@ impl Planner<'_> {
         if draft.is_continued || addresses.is_empty() {
             return;
         }
-        let of_nodes: Vec<Value> =
-            now.list(NODES, None).flat_map(|(_, node)| list_at(&node, "status.addresses").to_vec()).collect();
-        let is_shared = |address: &str| of_nodes.iter().any(|known| known["address"] == address);
-        let has_port = |other: &Value| {
-            let is_own =
-                |port: &Value| list_at(earlier, "spec.ports").iter().any(|own| own["port"] == port["port"]);
-            list_at(other, "spec.ports").iter().any(is_own)
+        let balancers = self.balancers.take().unwrap_or_else(|| Balancers::of(now));
+        let own_ports = ports(earlier);
+        let is_shared = |address: &str| balancers.of_nodes.iter().any(|known| known == address);
+        let is_taken = |address: &str| {
+            balancers.holders.get(address).into_iter().flatten().any(|(holder, ports)| {
+                self.holds_on(holder, key)
+                    && (!is_shared(address) || ports.iter().any(|port| own_ports.contains(port)))
+            })
         };
-        let mut others = now.list(SERVICES, None).filter(|(other, _)| self.holds_on(other, key));
-        let taken = others.find_map(|(_, other)| {
-            let is_taken =
-                |own: &&&str| balanced(&other).any(|it| it == **own) && (!is_shared(own) || has_port(&other));
-            addresses.iter().find(is_taken)
-        });
-        let own = addresses.iter().find(|address| !is_shared(address));
+        let taken = addresses.iter().copied().find(|address| is_taken(address));
+        let own = addresses.iter().copied().find(|address| !is_shared(address));
+        self.balancers = Some(balancers);
         if let Some(address) = taken {
             if at(&draft.object, INGRESS).is_some() {
                 set(&mut draft.object, "status", json!({"loadBalancer": {}}));
@@ -231,6 +265,10 @@ fn holder_of_address(state: State<'_>, address: &str) -> Option<Key> {
 
 fn holder_of_port(state: State<'_>, port: i64) -> Option<&Key> {
     state.view.by_attribute(SERVICES, &format!("held.port.{port}"), "1").next().map(|entry| &entry.object.key)
+}
+
+fn ports(service: &Value) -> Vec<i64> {
+    list_at(service, "spec.ports").iter().filter_map(|port| port["port"].as_i64()).collect()
 }
 
 /// The addresses at which the load balancer serves a Service.

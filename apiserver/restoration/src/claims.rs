@@ -7,8 +7,8 @@ use api_objects::tree::{list_at, set, str_at};
 use json_tree::Value;
 use mvcc::Key;
 
-use crate::state::{PODS, STATEFUL_SETS, VOLUMES};
-use crate::{Draft, Planner};
+use crate::state::{PODS, STATEFUL_SETS, VOLUMES, shown};
+use crate::{Draft, Obstacle, Planner};
 
 const WHEN_DELETED: &str = "spec.persistentVolumeClaimRetentionPolicy.whenDeleted";
 const WHEN_SCALED: &str = "spec.persistentVolumeClaimRetentionPolicy.whenScaled";
@@ -46,6 +46,27 @@ impl Planner<'_> {
         if has_claims(key, present) && str_at(object, WHEN_SCALED) == "Delete" && loses_pods(present, object)
         {
             self.remark(key, "loses pods, and its policy deletes their claims");
+        }
+    }
+
+    /// A set deletes a pod that it does not need, and with it the claims that it has retained so far.
+    pub(crate) fn check_member(&self, key: &Key) -> Result<(), Obstacle> {
+        let Some((name, ordinal)) = key.name.rsplit_once('-').filter(|_| &*key.resource == PODS) else {
+            return Ok(());
+        };
+        let (owner, ordinal) =
+            (Key::new(STATEFUL_SETS, key.namespace.clone(), name), ordinal.parse::<u64>().ok());
+        let deletes = self.after(&owner).zip(ordinal).is_some_and(|(set, ordinal)| {
+            has_claims(&owner, &set)
+                && str_at(&set, WHEN_SCALED) == "Delete"
+                && !ordinals(&set).contains(&ordinal)
+        });
+        match deletes {
+            true => Err(Obstacle::new(
+                format!("{} would delete it together with its claims", shown(&owner)),
+                "scale that up instead",
+            )),
+            false => Ok(()),
         }
     }
 

@@ -31,7 +31,11 @@ pub(crate) fn is_token(key: &Key, object: &Value) -> bool {
 
 /// Removes the token of a service account from its Secret, so that the controller signs another. Returns whether there was one.
 pub fn forget_token(key: &Key, object: &mut Value) -> bool {
-    is_token(key, object) && remove(object, "data.token").is_some()
+    let had_one = is_token(key, object) && remove(object, "data.token").is_some();
+    if had_one {
+        remove(object, "immutable");
+    }
+    had_one
 }
 
 fn account(key: &Key, secret: &Value) -> Key {
@@ -99,6 +103,9 @@ impl Planner<'_> {
             }
         }
         if valid.is_none() {
+            if remove(object, "immutable").is_some_and(|was| was == true) {
+                self.warn(key, "is no longer immutable, because the controller must write its token");
+            }
             object["metadata"]["annotations"][TOKEN_ID] = (self.request.new_uid)().into();
             self.warn(
                 key,

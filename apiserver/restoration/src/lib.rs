@@ -158,6 +158,10 @@ struct Planner<'a> {
     owner_kinds: owners::OwnerKinds,
     /// The addresses and node ports that the plan has assigned.
     assigned: BTreeSet<String>,
+    /// Read when the first Service with a load balancer returns.
+    balancers: Option<addresses::Balancers>,
+    /// The pods of the namespace by the names of the ConfigMaps and Secrets that they use. Read when the first of those changes.
+    readers: Option<BTreeMap<String, BTreeSet<Key>>>,
 }
 
 /// An object that is being adapted to the present cluster.
@@ -186,6 +190,8 @@ impl<'a> Planner<'a> {
             definitions: versions::Definitions::default(),
             owner_kinds: owners::OwnerKinds::default(),
             assigned: BTreeSet::new(),
+            balancers: None,
+            readers: None,
         }
     }
 

@@ -87,7 +87,9 @@ impl Planner<'_> {
             );
             self.remark(key, text);
         } else if self.is_named(key)
-            && controller(earlier).is_some()
+            && (controller(earlier).is_some()
+                || &*key.resource == REPLICA_SETS
+                || at(earlier, "metadata.generateName").is_some())
             && [PODS, REPLICA_SETS].contains(&&*key.resource)
         {
             self.remark(

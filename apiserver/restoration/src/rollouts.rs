@@ -1,6 +1,8 @@
 //! Announces the pods that their controllers do not bring to the restored state. The rules delete no running pod: the user knows
 //! when a member of a database may restart.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use api_objects::tree::{bool_at, int_at, list_at, same_at, str_at};
 use json_tree::Value;
 use mvcc::Key;
@@ -8,8 +10,8 @@ use mvcc::Key;
 use crate::dependencies::containers;
 use crate::permissions::listed;
 use crate::state::{
-    CONFIG_MAPS, DAEMON_SETS, DEPLOYMENTS, PODS, REPLICA_SETS, REVISIONS, SECRETS, STATEFUL_SETS, arguments,
-    controller, is_ending, shown,
+    CONFIG_MAPS, DAEMON_SETS, DEPLOYMENTS, PODS, REPLICA_SETS, REVISIONS, SECRETS, STATEFUL_SETS, State,
+    arguments, controller, is_ending, shown,
 };
 use crate::{Decision, Planner, Request, Way, claims, runs};
 
@@ -124,19 +126,17 @@ impl Planner<'_> {
             return;
         }
         let mut readers = Vec::new();
-        // The name is searched before the pod is decoded, because a namespace can have thousands of both.
-        let quoted = format!("\"{}\"", key.name);
-        for stored in now.objects(PODS, Some(&key.namespace)) {
-            let may_read = stored.sealing.is_some()
-                || std::str::from_utf8(&stored.bytes).is_ok_and(|it| it.contains(&quoted));
-            let Some(pod) = may_read.then(|| self.after(&stored.key)).flatten() else { continue };
+        let index = self.readers.get_or_insert_with(|| readers_by_name(now, &key.namespace));
+        let users = index.get(&*key.name).cloned().unwrap_or_default();
+        for user in &users {
+            let Some(pod) = self.after(user) else { continue };
             if !is_ending(&pod)
                 && !runs::has_finished(&pod)
                 && reads_once(&pod["spec"], key, &present, &restored)
-                && !self.existed_then(&stored.key)
-                && !self.is_rolled(&stored.key, &pod)
+                && !self.existed_then(user)
+                && !self.is_rolled(user, &pod)
             {
-                readers.push(shown(&stored.key));
+                readers.push(shown(user));
             }
         }
         let Some(names) = listed(readers.into_iter()) else { return };
@@ -163,6 +163,27 @@ impl Planner<'_> {
             _ => false,
         })
     }
+}
+
+fn readers_by_name(now: State<'_>, namespace: &str) -> BTreeMap<String, BTreeSet<Key>> {
+    let mut index = BTreeMap::<String, BTreeSet<Key>>::new();
+    for (key, pod) in now.list(PODS, Some(namespace)) {
+        let mut sources: Vec<&Value> = Vec::new();
+        for volume in list_at(&pod, "spec.volumes") {
+            sources.push(volume);
+            sources.extend(list_at(volume, "projected.sources"));
+        }
+        for container in containers(&pod["spec"]) {
+            sources.extend(list_at(container, "envFrom"));
+            sources.extend(list_at(container, "env").iter().map(|variable| &variable["valueFrom"]));
+        }
+        for reference in sources.into_iter().filter_map(Value::as_object).flat_map(|source| source.values()) {
+            if let Some(name) = reference["name"].as_str().or(reference["secretName"].as_str()) {
+                index.entry(name.to_owned()).or_default().insert(key.clone());
+            }
+        }
+    }
+    index
 }
 
 /// Whether a pod has read a value of a ConfigMap or Secret that changes, and does not read it again.

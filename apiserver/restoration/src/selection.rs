@@ -28,6 +28,8 @@ pub(crate) const DERIVED: [&str; 5] = [PODS, REPLICA_SETS, REVISIONS, SLICES, JO
 /// The resources whose content a controller cannot create again: data, and the passwords and settings that belong to it.
 const STATEFUL: [&str; 3] = [CLAIMS, SECRETS, CONFIG_MAPS];
 const LAST_ROUND: usize = 3;
+/// The length of a chain of controllers that is followed. Operators nest two or three.
+const DEPTH_MAX: usize = 8;
 
 /// Whether an undelete of its namespace leaves an object to its controller, which creates it again.
 pub fn is_recreated(resource: &str, object: &Value) -> bool {
@@ -46,6 +48,8 @@ impl Planner<'_> {
             own.retain(|key| round_of(key) == round);
             self.leave_to_controllers(&own);
             self.check_needs(&own)?;
+            // The checks may have kept further controllers.
+            self.leave_to_controllers(&own);
         }
         Ok(())
     }
@@ -90,13 +94,21 @@ impl Planner<'_> {
             || records::is_current(key, present)
     }
 
+    /// An object that is left to its controller may be the controller of further ones.
     fn leave_to_controllers(&mut self, keys: &[Key]) {
-        for key in keys {
-            if !self.is_named(key)
-                && self.plan.decisions.get(key).is_some_and(|decision| *decision != Decision::Keep)
-                && self.is_left_to_controller(key)
-            {
-                self.keep(key);
+        for _ in 0..DEPTH_MAX {
+            let mut has_changed = false;
+            for key in keys {
+                if !self.is_named(key)
+                    && self.plan.decisions.get(key).is_some_and(|decision| *decision != Decision::Keep)
+                    && self.is_left_to_controller(key)
+                {
+                    self.keep(key);
+                    has_changed = true;
+                }
+            }
+            if !has_changed {
+                return;
             }
         }
     }
@@ -118,10 +130,13 @@ impl Planner<'_> {
         let Some(reference) = controller(&object) else { return false };
         let owner = self.living_owner(reference, &key.namespace);
         let survives = owner.as_ref().is_some_and(|owner| now.has(owner) && !self.goes(owner));
+        let is_held =
+            owner.as_ref().is_some_and(|owner| self.plan.decisions.get(owner) == Some(&Decision::Keep));
         let resource = &*key.resource;
         match way {
-            // A claim would come back empty if it were left to its controller.
-            Way::Undelete => is_recreated(resource, &object) || (resource != CLAIMS && owner.is_none()),
+            Way::Undelete => is_recreated(resource, &object),
+            // The controller would create it again, for example with another password for the same data.
+            _ if is_held && !then.has(key) => true,
             _ if !DERIVED.contains(&resource) => false,
             // The Job of an operator is its work, and not a record that it can derive again.
             _ if resource == JOBS && reference["kind"] != "CronJob" => false,
@@ -177,6 +192,7 @@ impl Planner<'_> {
         self.check_account(key, object)?;
         if is_absent {
             self.check_classes(key, object)?;
+            self.check_member(key)?;
         }
         self.check_run(key, object)
     }

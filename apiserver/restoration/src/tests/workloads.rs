@@ -297,6 +297,45 @@ fn an_unchanged_workload_names_a_claim_that_it_cannot_use() {
 }
 
 #[test]
+fn a_pod_does_not_come_back_to_a_set_that_would_delete_its_claims() {
+    let policy = json!({"whenScaled": "Delete"});
+    let spec =
+        json!({"replicas": 1, "volumeClaimTemplates": [{}], "persistentVolumeClaimRetentionPolicy": policy});
+    let now = [object("statefulsets/db s", json!({"spec": spec}))];
+    for way in [Way::Restore, Way::Undelete] {
+        run(way, "pods/db-1", &[plain("pods/db-1 p")], &now).is(&["refused: …together with its claims"]);
+    }
+}
+
+#[test]
+fn a_password_stays_with_its_data() {
+    let held = object("configmaps/db d", json!({"metadata": {"finalizers": ["a"]}}));
+    let set = owned(plain("statefulsets/db s"), "v1 ConfigMap db d");
+    let password = owned(plain("secrets/db p"), "apps/v1 StatefulSet db s");
+    run(Way::Restore, "*", &[], &[held.clone(), set.clone(), password.clone()]).is(&[
+        "= configmaps/db",
+        "= secrets/db",
+        "= statefulsets/db",
+    ]);
+    run(Way::Undelete, "*", &[held, set, password], &[]).is(&[
+        "+ configmaps/db",
+        "+ secrets/db",
+        "! secrets/db comes back without its owners",
+    ]);
+}
+
+#[test]
+fn a_service_that_loses_its_load_balancer_loses_its_address() {
+    let status = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
+    let now = [object("services/web w", json!({"spec": {"type": "LoadBalancer"}, "status": status}))];
+    run(Way::Restore, "*", &[object("services/web w", json!({"spec": {"type": "ClusterIP"}}))], &now).has(
+        "services/web",
+        "/status",
+        json!({"loadBalancer": {}}),
+    );
+}
+
+#[test]
 fn a_volume_keeps_its_claim_its_status_and_its_protection() {
     let volume = |policy: &str| {
         let annotations = json!({"note": policy, "kontiki.local/used": "1"});
