@@ -105,6 +105,11 @@ impl Links {
         }
         if link.error.is_none() {
             link.loss_percent = self.loss_percent(&member.address).or_else(|| delayed_percent(&times));
+            // A busy host delays all probes, but not evenly. A proxy on the way does, and the kernel sees only the way to it.
+            let of_kernel = self.losses().get(&member.address).and_then(|losses| losses.round_trip_ms);
+            if let Some(of_kernel) = of_kernel.filter(|_| !are_even(&times)) {
+                link.round_trip_ms = link.round_trip_ms.map(|time| time.min(of_kernel));
+            }
         }
         Link { to: member.id.to_string(), ..link }
     }
@@ -147,6 +152,13 @@ impl Links {
     fn losses(&self) -> MutexGuard<'_, BTreeMap<String, Losses>> {
         self.losses.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether at least five probes, and most of them, took at most 5 % longer than the shortest.
+fn are_even(times: &[Duration]) -> bool {
+    let Some(shortest) = times.iter().min() else { return false };
+    let even = times.iter().filter(|took| **took <= *shortest + *shortest / 20).count();
+    even >= 5 && 2 * even > times.len()
 }
 
 /// Estimates the loss from the probes that took as long as a retransmission. The first one may have opened the connection.

@@ -1,5 +1,6 @@
 //! Measures the loss of packets on the way to another server. TCP hides it from programs, so the kernel is asked how many
-//! segments it has sent again (`sock_diag`, as `ss -i` does). The result does not depend on the load of either host.
+//! segments it has sent again (`sock_diag`, as `ss -i` does). Neither that number nor the kernel's time for a round trip depends
+//! on the load of either host.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -26,6 +27,7 @@ const DESTINATION: usize = 24;
 const COOKIE: usize = 44;
 const INET_DIAG_INFO: u16 = 2;
 /// Offsets in `tcp_info`. The last one is missing before Linux 4.19.
+const RTT_US: usize = 68;
 const TOTAL_RETRANS: usize = 100;
 const DATA_SEGS_OUT: usize = 156;
 const DSACK_DUPS: usize = 216;
@@ -40,12 +42,17 @@ pub(super) struct Losses {
     last: Option<Connections>,
     /// The segments that were sent and lost until each sample, since the previous one.
     samples: VecDeque<(Instant, u64, u64)>,
+    /// The shortest smoothed round trip of a connection in the last sample.
+    pub(super) round_trip_ms: Option<u64>,
 }
 
 impl Losses {
     /// Reads the counters of the connections to an address, and returns the percentage of lost segments.
     pub(super) fn sample(&mut self, to: SocketAddr) -> io::Result<u64> {
-        Ok(self.add(connections(to)?, Instant::now()))
+        self.round_trip_ms = None;
+        let (present, round_trip_us) = connections(to)?;
+        self.round_trip_ms = round_trip_us.map(|time| time / 1000);
+        Ok(self.add(present, Instant::now()))
     }
 
     fn add(&mut self, present: Connections, now: Instant) -> u64 {
@@ -66,20 +73,28 @@ impl Losses {
     }
 }
 
+/// Also returns the shortest round trip in microseconds.
+///
 /// The kernel prepares each part of the answer during the previous call, so none of them waits.
-fn connections(to: SocketAddr) -> io::Result<Connections> {
+fn connections(to: SocketAddr) -> io::Result<(Connections, Option<u64>)> {
     let kernel =
         socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkSockDiag)?;
     send(kernel.as_raw_fd(), &request(to), MsgFlags::empty())?;
     let (mut found, mut buffer) = (Connections::new(), vec![0; 32 << 10]);
+    let mut times = Vec::new();
     loop {
         let length = recv(kernel.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT)?;
         let mut rest = &buffer[..length];
         while !rest.is_empty() {
             let (kind, body, length) = message(rest).ok_or(io::ErrorKind::InvalidData)?;
             match kind {
-                SOCK_DIAG_BY_FAMILY => found.extend(counters(body, to.ip())),
-                MESSAGE_DONE if number(body, 0) == Some(0) => return Ok(found),
+                SOCK_DIAG_BY_FAMILY => {
+                    if let Some((cookie, [sent, lost, round_trip_us])) = counters(body, to.ip()) {
+                        found.insert(cookie, (sent, lost));
+                        times.push(round_trip_us);
+                    }
+                }
+                MESSAGE_DONE if number(body, 0) == Some(0) => return Ok((found, times.into_iter().min())),
                 _ => return Err(io::ErrorKind::Unsupported.into()),
             }
             rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
@@ -108,7 +123,7 @@ fn message(bytes: &[u8]) -> Option<(u16, &[u8], usize)> {
     Some((u16::from_ne_bytes(array(bytes, 4)?), bytes.get(MESSAGE_HEADER_BYTES..length)?, length))
 }
 
-fn counters(socket: &[u8], to: IpAddr) -> Option<([u8; 8], (u64, u64))> {
+fn counters(socket: &[u8], to: IpAddr) -> Option<([u8; 8], [u64; 3])> {
     let destination = match to {
         IpAddr::V4(_) => IpAddr::from(array::<4>(socket, DESTINATION)?),
         IpAddr::V6(_) => IpAddr::from(array::<16>(socket, DESTINATION)?),
@@ -120,7 +135,10 @@ fn counters(socket: &[u8], to: IpAddr) -> Option<([u8; 8], (u64, u64))> {
         if u16::from_ne_bytes(array(attributes, 2)?) == INET_DIAG_INFO {
             // A segment that has arrived twice was not lost.
             let lost = number(info, TOTAL_RETRANS)?.saturating_sub(number(info, DSACK_DUPS).unwrap_or(0));
-            return Some((array(socket, COOKIE)?, (number(info, DATA_SEGS_OUT)?, lost)));
+            return Some((
+                array(socket, COOKIE)?,
+                [number(info, DATA_SEGS_OUT)?, lost, number(info, RTT_US)?],
+            ));
         }
         attributes = attributes.get(length.next_multiple_of(4)..)?;
     }
@@ -165,11 +183,14 @@ mod tests {
         let mut stream = std::net::TcpStream::connect(used).expect("it listens");
         stream.write_all(b"x").expect("connected");
         match connections(used) {
-            Ok(found) => assert!(matches!(Vec::from_iter(found.into_values())[..], [(1.., 0)])),
+            Ok((found, time)) => {
+                assert!(matches!(Vec::from_iter(found.into_values())[..], [(1.., 0)]));
+                assert!(time.is_some());
+            }
             Err(error) => {
                 return assert_eq!(error.kind(), io::ErrorKind::Unsupported, "only without the module");
             }
         }
-        assert_eq!(connections(other).expect("as before"), Connections::new());
+        assert_eq!(connections(other).expect("as before"), (Connections::new(), None));
     }
 }

@@ -74,7 +74,11 @@ impl Listing {
             let Some(left) = wait_max.checked_sub(began.min(asked).elapsed()) else { break };
             state = self.state.1.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
-        let is_late = state.running.is_some_and(|began| state.last.is_none() || began.elapsed() > PATIENCE);
+        // An object store usually takes longer than a status waits. Its archive shows meanwhile that it works.
+        let stands_in = state.last.as_ref().is_some_and(|(report, began, _)| {
+            report.directory.as_deref().is_some_and(is_url) || began.elapsed() < LISTED_AGE_MAX + PATIENCE
+        });
+        let is_late = state.running.is_some_and(|began| !stands_in || began.elapsed() > PATIENCE);
         let mut report = state.last.as_ref().map(|last| last.0.clone()).unwrap_or_default();
         drop(state);
         // An invalid schedule is the failure of the step.
@@ -145,11 +149,28 @@ impl Listed {
                 format!("let the server write a new one; run {}", server.run(RESTART)),
             )
         }));
-        found.extend(self.delay(schedule, followed, now).map(|delay| {
+        let delay = self.delay(schedule, followed, now);
+        // Silence would count as the end of an earlier finding.
+        if delay.is_none() && self.looks_late(schedule, now) {
+            found.push(
+                server
+                    .unchecked("the backups", "they are late, but it has just started or has had no quorum"),
+            );
+        }
+        found.extend(delay.map(|delay| {
             let fix = format!("check that {place} responds and is fast enough, and {}", server.log());
             server.finding(Name::BackupOverdue, format!("{server} {delay}"), fix)
         }));
         found
+    }
+
+    /// Whether the recorded times alone show a delay.
+    fn looks_late(&self, schedule: &Schedule, now: Timestamp) -> bool {
+        let allowed = schedule.every.saturating_add(schedule.every.clamp(BACKUP_DELAYS.0, BACKUP_DELAYS.1));
+        let newest = self.open.or(self.report.last.as_ref().map(|last| last.time));
+        let archived = self.report.archived_until.filter(|_| self.open.is_some());
+        newest.is_some_and(|time| now.duration_since(time) > allowed)
+            || archived.is_some_and(|until| now.duration_since(until) > ARCHIVE_DELAY_MAX)
     }
 
     fn delay(&self, schedule: &Schedule, followed: Duration, now: Timestamp) -> Option<String> {
@@ -225,6 +246,11 @@ mod tests {
                 Report { schedule: schedule.clone(), archived_until: ago(frame), ..Report::default() };
             let listed = Listed { report, is_late: false, open: ago(backup) };
             let found = listed.findings(&Server("a".into()), Duration::from_secs(followed), now);
+            assert_eq!(
+                found.iter().any(|one| one.is(Name::ServerCheckIncomplete)),
+                followed == 5,
+                "{backup:?}"
+            );
             assert_eq!(
                 found.first().and_then(|one| one.what.strip_prefix("server a ")),
                 expected,

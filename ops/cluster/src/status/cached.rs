@@ -57,7 +57,7 @@ impl<T: Clone + Send + 'static> Cached<T> {
     }
 
     /// Like [`Self::get`], but waits at most `wait_max`, and accepts older values the longer a computation takes. `None` if there
-    /// is no value yet, or if the computation hangs.
+    /// is no recent value, or if the computation hangs.
     pub(super) async fn recent<F>(
         &self,
         max_age: Duration,
@@ -72,7 +72,8 @@ impl<T: Clone + Send + 'static> Cached<T> {
             Err(_) => {
                 let is_patient =
                     self.lock().running.as_ref().is_some_and(|(began, _)| began.elapsed() < PATIENCE);
-                self.last().filter(|_| is_patient).map(|last| last.value)
+                let is_recent = |last: &Computed<T>| last.began.elapsed() < last.took + PAUSE_MAX + PATIENCE;
+                self.last().filter(|last| is_patient && is_recent(last)).map(|last| last.value)
             }
         }
     }

@@ -124,6 +124,10 @@ impl Facts {
                 "this server refuses requests while its state is replaced".to_owned(),
                 LOG,
             ),
+            _ if !self.servers.has_leader && self.is_led_elsewhere() => {
+                let why = "this server has no contact with the leader, which the others have";
+                return Some(Finding::unchecked("objects", why, "ask another server with --server"));
+            }
             _ if !self.servers.has_leader => (
                 Name::NoLeader,
                 "this server reaches a majority of the servers, but has no contact with a leader".to_owned(),
@@ -134,6 +138,11 @@ impl Facts {
             None => (Name::ApiUnavailable, "the API has not listed nodes and pods in time".to_owned(), LOG),
         };
         Some(Finding::new(name, "", what, fix))
+    }
+
+    fn is_led_elsewhere(&self) -> bool {
+        let mut others = self.servers.summaries.iter().filter(|(id, _)| **id != self.servers.own);
+        others.any(|(_, summary)| summary.as_ref().is_ok_and(|summary| summary.has_leader))
     }
 
     fn reports(&self) -> impl Iterator<Item = &Report> {

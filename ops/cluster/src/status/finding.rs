@@ -76,10 +76,11 @@ impl Finding {
         match own {
             Name::NoQuorum | Name::NoLeader | Name::ApiUnavailable => is_of_objects,
             // A server also reports about the cluster and about its clients, under other subjects than its own.
-            Name::ServerNotChecked => {
+            Name::ServerNotChecked | Name::ServerCheckIncomplete => {
                 is_of_servers && (subject == self.subject || !subject.starts_with("server/"))
             }
-            Name::ServerCheckIncomplete => is_of_servers && subject == self.subject,
+            // The Leases of nodes are not judged meanwhile.
+            Name::ClockSkew => matches!(other, Some(Name::NodeSilent | Name::NodeClockSkew)),
             Name::CheckIncomplete => is_of_objects && other != Some(Name::CheckIncomplete),
             Name::NodeNotReady | Name::NodeSilent | Name::NodeUnreachable => {
                 let is_about_contact =
@@ -155,6 +156,8 @@ mod tests {
             (Name::ServerNotChecked, "server/a", "NodeNotReady", "node/a", false),
             (Name::CheckIncomplete, "check/ingresses", "IngressNoLongerServed", "ingress/a/b", true),
             (Name::CheckIncomplete, "check/ingresses", "BackupFailing", "server/a", false),
+            (Name::ServerCheckIncomplete, "server/a", "WritesRefused", "", true),
+            (Name::ClockSkew, "server/a", "NodeSilent", "node/a", true),
             (Name::NoLeader, "", "NodeNotReady", "node/a", true),
             (Name::NodeNotReady, "node/a", "NodeDiskFull", "node/a", true),
             (Name::NodeNotReady, "node/a", "NodeSilent", "node/a", false),

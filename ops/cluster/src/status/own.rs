@@ -163,6 +163,7 @@ impl OwnChecks {
         }
         let certificate_expires = certificates.first().map(|certificate| certificate.expires);
         let disks = disk.into_iter().chain(backup_disk).collect();
+        facts.summary.has_leader = self.store().in_contact(CONTACT_MAX);
         facts.summary = Summary { disks, links, backups, certificate_expires, ..facts.summary };
         OwnFacts { certificates, ..facts }
     }

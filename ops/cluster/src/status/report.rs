@@ -37,12 +37,10 @@ const LEARNING_MAX: Duration = Duration::from_secs(60);
 const MANIFESTS_WAIT_MAX: Duration = Duration::from_secs(8);
 /// Number of summaries that are prepared at the same time.
 const SUMMARIES_MAX: usize = 16;
-/// While the metrics are scraped, the findings are evaluated at this interval, or less often if that is expensive.
+/// Each scrape starts an evaluation, but at most one in this time, or fewer if they are expensive.
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
-/// The evaluations end this long after the last scrape. Prometheus drops a series after the same time.
-const SCRAPE_AGE_MAX: Duration = Duration::from_secs(300);
-/// An older evaluation is not served as metrics.
-const SERVED_AGE_MAX: Duration = Duration::from_secs(120);
+/// An older evaluation is not served as metrics. Prometheus drops a series after the same time.
+const SERVED_AGE_MAX: Duration = Duration::from_secs(300);
 /// How long a scrape waits for a list of the backups, once in [`LISTED_AGE_MAX`].
 const LISTING_WAIT_MAX: Duration = Duration::from_millis(250);
 
@@ -60,7 +58,6 @@ struct Shared {
     client: Mutex<Option<kube::Client>>,
     /// Since when each learner has been one.
     learners: Mutex<BTreeMap<MemberId, Instant>>,
-    scraped: Mutex<Option<Instant>>,
     scrape: Notify,
 }
 
@@ -78,7 +75,6 @@ impl Reporter {
             status: Cached::default(),
             client: Mutex::default(),
             learners: Mutex::default(),
-            scraped: Mutex::default(),
             scrape: Notify::new(),
         }))
     }
@@ -161,15 +157,9 @@ impl Reporter {
     async fn refresh(&self, client: &kube::Client) {
         loop {
             self.0.scrape.notified().await;
-            while self.is_scraped() {
-                self.evaluated(client.clone(), REFRESH_EVERY / 2).await;
-                tokio::time::sleep(self.0.status.pause().max(REFRESH_EVERY)).await;
-            }
+            self.evaluated(client.clone(), REFRESH_EVERY / 2).await;
+            tokio::time::sleep(self.0.status.pause().max(REFRESH_EVERY)).await;
         }
-    }
-
-    fn is_scraped(&self) -> bool {
-        lock(&self.0.scraped).is_some_and(|scraped| scraped.elapsed() < SCRAPE_AGE_MAX)
     }
 
     fn evaluated(&self, client: kube::Client, max_age: Duration) -> BoxFuture<'_, Arc<Status>> {
@@ -205,6 +195,12 @@ impl Reporter {
             tokio::join!(asking.clone(), self.0.own.check(client).boxed(), self.summaries().boxed(), reading);
         let OwnFacts { summary, certificates, store: report, unreadable } = own;
         let own = store.own_member().map(|own| own.id.to_string()).unwrap_or_default();
+        let mut listed = membership(store, asked.clone());
+        // The shortest of several probes compares the clocks more exactly than a single answer does.
+        for member in &mut listed.members {
+            let link = summary.links.iter().find(|link| link.to == member.id);
+            member.skew_ms = link.and_then(|link| link.skew_ms).or(member.skew_ms);
+        }
         summaries.insert(own.clone(), Ok(summary));
         let is_upgraded = |(answer, _): &LastContact| {
             answer.supported.as_ref().is_ok_and(|level| *level >= FEATURE_LEVEL_MAX)
@@ -215,7 +211,7 @@ impl Reporter {
                 && asked.iter().all(is_upgraded),
             has_leader: objects.is_some() && store.in_contact(CONTACT_MAX),
             late_learners: self.late_learners().iter().map(ToString::to_string).collect(),
-            membership: membership(store, asked),
+            membership: listed,
             summaries,
             own,
         };
@@ -286,9 +282,8 @@ impl apiserver::Host for Reporter {
         )
     }
 
-    /// Serves the last evaluation, and asks for further ones.
+    /// Serves the last evaluation, and asks for the next one.
     fn metrics(&self, out: &mut Text) {
-        *lock(&self.0.scraped) = Some(Instant::now());
         self.0.scrape.notify_one();
         let last = self.0.status.last().filter(|last| last.began.elapsed() < SERVED_AGE_MAX);
         metrics::write_findings(last.as_ref().map(|last| &last.value.findings[..]), out);

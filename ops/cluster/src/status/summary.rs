@@ -15,6 +15,8 @@ use crate::peers::links::Link;
 pub(super) struct Summary {
     /// The findings that the server can decide alone.
     pub(super) findings: Vec<Finding>,
+    /// Whether it has contact with a leader.
+    pub(super) has_leader: bool,
     pub(super) disks: Vec<Disk>,
     /// Its probes of the other servers.
     pub(super) links: Vec<Link>,
