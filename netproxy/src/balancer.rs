@@ -13,4 +13,4 @@ mod pool;
 mod sharing;
 
 pub(crate) use announce::{Exposures, TABLE, announce};
-pub use assign::{assign, check_pool};
+pub use assign::{ADDRESS_LOST, assign, check_pool};

@@ -15,6 +15,9 @@ use super::pool::Pool;
 use crate::model::BALANCER_CONDITION;
 use crate::views::{self, Caches, NODES, Node, Object, SERVICES, SLICES, Slice, items};
 
+/// Begins the message in the condition of a Service that has had an address, and has none now.
+pub const ADDRESS_LOST: &str = "address lost: ";
+
 /// How long changes are collected. Each plan looks at all load balancers.
 const COALESCE: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(1);
@@ -156,6 +159,7 @@ fn patch(service: &Object, outcome: &Outcome) -> Option<Value> {
         outcome.iter().flatten().map(|(ip, mode)| json!({"ip": ip, "ipMode": mode})).collect();
     let (reason, message) = match outcome {
         Ok(addresses) => ("Assigned", plan::message(addresses.iter().map(|(address, _)| *address))),
+        Err((reason, why)) if has_had_address(service) => (*reason, format!("{ADDRESS_LOST}{why}")),
         Err(why) => why.clone(),
     };
     let now = jiff::Timestamp::now();
@@ -173,6 +177,11 @@ fn patch(service: &Object, outcome: &Outcome) -> Option<Value> {
     )
 }
 
+fn has_had_address(service: &Object) -> bool {
+    let is_lost = |condition: &Value| views::text(&condition["message"]).starts_with(ADDRESS_LOST);
+    plan::present(service).next().is_some() || plan::own_condition(service).is_some_and(is_lost)
+}
+
 /// Returns the position of the write, or `None` if it has to be repeated.
 async fn write(client: &Client, service: &Key, patch: &Value) -> Option<u64> {
     match client
@@ -184,6 +193,28 @@ async fn write(client: &Client, service: &Key, patch: &Value) -> Option<u64> {
         Err(error) => {
             tracing::debug!(%service, %error, "failed to write the status of a load balancer, retrying");
             None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_condition_says_whether_an_address_was_lost() {
+        let refused = |why: &str| -> Outcome { Err(("PortUnavailable", why.to_owned())) };
+        let mut service = Object::default();
+        for (outcome, expected) in [
+            (refused("a"), "a"),
+            (refused("b"), "b"),
+            (Ok(vec![([192, 0, 2, 1].into(), "VIP")]), "assigned 192.0.2.1"),
+            (refused("a"), "address lost: a"),
+            (refused("b"), "address lost: b"),
+        ] {
+            service.status = patch(&service, &outcome).expect("a change")["status"].clone();
+            assert_eq!(service.status["conditions"][0]["message"], expected);
+            assert!(patch(&service, &outcome).is_none(), "{expected}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What a node tells the cluster about its host, in an annotation of its Node object.
 //!
-//! The report contains states and no measurements, so it changes only when a problem begins or ends, or when a certificate is
-//! renewed. An idle node therefore writes nothing, and `kontiki status` asks no node for it. A node can write only its own Node
+//! The report contains states and no measurements, so it changes only when a problem begins or ends, or with a new certificate
+//! or version. An idle node therefore writes nothing, and `kontiki status` asks no node for it. A node can write only its own Node
 //! object, and the report names no other.
 
 mod disks;
@@ -36,6 +36,8 @@ const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct NodeReport {
+    /// The version of the writer, as in the status of its node. An agent of a version without reports leaves the last one.
+    pub(crate) version: String,
     /// The disks that need attention.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) disks: BTreeMap<Disk, DiskState>,
@@ -48,9 +50,9 @@ pub(crate) struct NodeReport {
     /// The details by the name of each [`Trouble`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) troubles: BTreeMap<String, String>,
-    /// Whether the socket of the container runtime refuses connections.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_runtime_down: bool,
+    /// The socket of the container runtime, if it refuses connections.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) dead_runtime: Option<String>,
     /// The components of an agent that keep panicking.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) panics: BTreeSet<String>,
@@ -92,17 +94,17 @@ pub async fn keep(client: kube::Client, host: Host) {
     let (mut stored, mut pause) = (None::<(String, Instant)>, RETRY_MIN);
     let mut runtime_seen = Instant::now();
     loop {
-        let measured = host.clone();
-        let sampling = tokio::task::spawn_blocking(move || (sample(&measured, &mut disks), disks));
-        let mut report;
-        (report, disks) = match sampling.await {
+        let agent_dir = host.agent_dir.clone();
+        let mut report = match tokio::task::spawn_blocking(move || sample(agent_dir.as_deref())).await {
             Ok(sampled) => sampled,
             Err(error) => return error.try_into_panic().map_or((), |panic| std::panic::resume_unwind(panic)),
         };
+        report.disks = sample_disks(&host, &mut disks).await;
         if tokio::net::UnixStream::connect(&host.runtime).await.is_ok() {
             runtime_seen = Instant::now();
         }
-        report.is_runtime_down = runtime_seen.elapsed() >= RUNTIME_GRACE;
+        report.dead_runtime =
+            (runtime_seen.elapsed() >= RUNTIME_GRACE).then(|| host.runtime.display().to_string());
         let text = serde_json::to_string(&report).expect("plain data");
         if stored.as_ref().is_none_or(|(known, read)| *known != text || read.elapsed() >= VERIFY_EVERY) {
             let result = tokio::time::timeout(REQUEST_MAX, store(&client, &host.name, &text)).await;
@@ -125,18 +127,26 @@ async fn store(client: &Client, node: &str, text: &str) -> Result<(), kube::Erro
     client.patch(&NODES, ("", node, ""), PatchKind::Merge, &patch).await.map(drop)
 }
 
-/// It blocks.
-fn sample(host: &Host, disks: &mut Disks) -> NodeReport {
+async fn sample_disks(host: &Host, disks: &mut Disks) -> BTreeMap<Disk, DiskState> {
     let paths = [
         (Disk::Pods, Some(host.pods_dir.clone())),
         (Disk::Images, host.metrics.images_dir()),
         (Disk::Volumes, Some(api_objects::directories::ROOT.into())),
     ];
-    let states = paths.into_iter().filter_map(|(disk, path)| Some((disk, disks.sample(disk, &path?)?)));
+    let mut states = BTreeMap::new();
+    for (disk, path) in paths {
+        let Some(path) = path else { continue };
+        states.extend(disks.sample(disk, path).await.map(|state| (disk, state)));
+    }
+    states
+}
+
+/// It blocks.
+fn sample(agent_dir: Option<&Path>) -> NodeReport {
     let troubles = troubles::lasting().into_iter().map(|(trouble, detail)| (format!("{trouble:?}"), detail));
-    let mut report =
-        NodeReport { disks: states.collect(), troubles: troubles.collect(), ..NodeReport::default() };
-    if let Some(dir) = &host.agent_dir {
+    let version = k8s::version::GIT_VERSION.to_owned();
+    let mut report = NodeReport { version, troubles: troubles.collect(), ..NodeReport::default() };
+    if let Some(dir) = agent_dir {
         report.certificate = first_certificate(dir);
         report.has_unreadable_certificates = report.certificate.is_none();
         report

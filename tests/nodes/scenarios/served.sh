@@ -85,7 +85,7 @@ pool nonsense
 named NodeDiskFull node/agent-0 'degraded the disk of node agent-0 for volumes is nearly full*'
 named LoadBalancerPoolInvalid configmap/kube-system/load-balancer 'degraded*nonsense*'
 named ServedCertificateExpiring ingress/default/soon 'degraded*default/soon that expires*'
-named ServedCertificateUnusable ingress/default/keyless 'degraded*it does not exist*'
+named ServedCertificateUnusable ingress/default/keyless 'degraded*it does not exist*create secret tls keyless*'
 named IngressNoLongerServed ingress/default/classless 'degraded*it has no class, and the IngressClass other*'
 named IngressNoLongerServed ingress/default/deleted 'degraded*own does not exist*'
 named IngressNoLongerServed ingress/default/moved 'degraded*other belongs to another controller*'
@@ -166,7 +166,7 @@ on agent-0 sh -c "cp $nft $FOLDER/nft && mount --bind /bin/false $nft && $FOLDER
 mv server-0/containerd.sock server-0/away
 named NodeIngressPortTaken node/agent-0 'degraded*31999*'
 named NodeRulesRefused node/agent-0 'degraded*rules of Services*'
-named NodeRuntimeDown node/server-0 'degraded*container runtime*'
+named NodeRuntimeDown node/server-0 'degraded*container runtime at *containerd.sock*'
 on agent-0 umount "$nft"
 mv server-0/away server-0/containerd.sock
 shows '' findings

@@ -4,12 +4,13 @@
 
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use netproxy::views::{self, items, text};
+use netproxy::model::INGRESS_NAMESPACE;
+use netproxy::views::{self, SERVICES, items, text};
 use runtime::{Client, Metadata, PatchKind, Recorder, Regarding, Severity, failure};
 
 use super::attach::ROUTES;
 use super::context::Kind;
-use super::plan::CONTROLLER;
+use super::plan::{CLASS, CONTROLLER};
 
 /// The annotation of an Ingress with the time at which Kontiki stopped serving it. It stays until the Ingress is served again.
 pub const NOT_SERVED_SINCE: &str = "kontiki.local/not-served-since";
@@ -49,16 +50,52 @@ pub async fn withdraw(
 pub async fn withdraw_all(client: &Client, recorder: &Recorder) -> Result<(), kube::Error> {
     let (cause, mut result) =
         (Cause { why: "the servers run with --disable ingress", was_compiled: false }, Ok(()));
+    let balancers = [("fieldSelector", "spec.type=LoadBalancer")];
+    let balancers = client.list::<Value>(&SERVICES, "", &balancers).await?.items;
     for kind in [Kind::Ingress, Kind::Gateway].into_iter().chain(ROUTES) {
         let objects = match client.list::<Value>(&kind.resource(), "", &[]).await {
             Err(error) if failure::is_not_found(&error) => continue,
             listed => listed?.items,
         };
         for object in &objects {
-            result = result.and(withdraw((client, recorder), kind, object, cause).await);
+            let written = if kind == Kind::Ingress && is_taken_over(object, &balancers) {
+                unmark(client, object).await
+            } else {
+                withdraw((client, recorder), kind, object, cause).await
+            };
+            result = result.and(written);
         }
     }
     result
+}
+
+/// Whether an Ingress has the addresses of another controller. A controller whose load balancer has the addresses that Kontiki
+/// had finds the status correct and writes nothing, so the managed fields still name Kontiki.
+fn is_taken_over(ingress: &Value, balancers: &[Value]) -> bool {
+    let addresses = items(&ingress["status"]["loadBalancer"]["ingress"]);
+    let serves_them = |service: &Value| {
+        let own = items(&service["status"]["loadBalancer"]["ingress"]);
+        let is_web = |port: &Value| matches!(views::port(&port["port"]), Some(80 | 443));
+        service["metadata"]["namespace"] != INGRESS_NAMESPACE
+            && items(&service["spec"]["ports"]).iter().any(is_web)
+            && addresses.iter().all(|address| own.iter().any(|entry| entry["ip"] == address["ip"]))
+    };
+    let is_written_by_kontiki =
+        patch(Kind::Ingress, ingress, Cause { why: "", was_compiled: false }, Timestamp::UNIX_EPOCH)
+            .is_some();
+    let is_shared = ingress["spec"]["ingressClassName"] != CLASS && balancers.iter().any(serves_them);
+    !addresses.is_empty() && (!is_written_by_kontiki || is_shared)
+}
+
+async fn unmark(client: &Client, ingress: &Value) -> Result<(), kube::Error> {
+    let metadata = &ingress["metadata"];
+    if metadata["annotations"][NOT_SERVED_SINCE].is_null() {
+        return Ok(());
+    }
+    let version = text(&metadata["resourceVersion"]);
+    let patch = json!({"metadata": {"resourceVersion": version, "annotations": {NOT_SERVED_SINCE: null}}});
+    let target = (text(&metadata["namespace"]), text(&metadata["name"]), "status");
+    client.patch(&Kind::Ingress.resource(), target, PatchKind::Merge, &patch).await.map(drop)
 }
 
 fn patch(kind: Kind, object: &Value, cause: Cause<'_>, now: Timestamp) -> Option<Value> {
@@ -106,6 +143,28 @@ fn is_due(object: &Value, addresses: &Value, path: &[&str], cause: Cause<'_>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_ingress_keeps_the_addresses_at_which_another_controller_listens() {
+        let status = |ip: &str| json!({"loadBalancer": {"ingress": [{"ip": ip}]}});
+        let fields = json!({"f:status": {"f:loadBalancer": {"f:ingress": {}}}});
+        // The manager and the class of the Ingress, then the namespace, the port and the address of a load balancer.
+        for (manager, class, namespace, port, ip, expected) in [
+            (STATUS_MANAGER, "nginx", "nginx", 443, "192.0.2.1", true),
+            (STATUS_MANAGER, CLASS, "nginx", 443, "192.0.2.1", false),
+            (STATUS_MANAGER, "nginx", INGRESS_NAMESPACE, 443, "192.0.2.1", false),
+            (STATUS_MANAGER, "nginx", "database", 5432, "192.0.2.1", false),
+            (STATUS_MANAGER, "nginx", "nginx", 443, "192.0.2.2", false),
+            ("nginx", "nginx", "nginx", 443, "192.0.2.2", true),
+        ] {
+            let metadata = json!({"managedFields": [{"manager": manager, "fieldsV1": fields}]});
+            let (spec, own) = (json!({"ingressClassName": class}), status("192.0.2.1"));
+            let ingress = json!({"metadata": metadata, "spec": spec, "status": own});
+            let (spec, own) = (json!({"ports": [{"port": port}]}), status(ip));
+            let service = json!({"metadata": {"namespace": namespace}, "spec": spec, "status": own});
+            assert_eq!(is_taken_over(&ingress, &[service]), expected, "{manager} {class} {namespace} {ip}");
+        }
+    }
 
     #[test]
     fn only_the_addresses_that_kontiki_has_written_are_removed() {

@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
-use std::time::Instant;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
 use crate::disk_space::{Trend, lacks_bytes, lacks_inodes};
+
+/// A network file system without its server never responds.
+const MEASURE_MAX: Duration = Duration::from_secs(10);
 
 /// What a node uses a disk for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -31,7 +35,17 @@ pub(crate) enum DiskState {
 }
 
 #[derive(Default)]
-pub(super) struct Disks(BTreeMap<Disk, (Trend, Option<DiskState>)>);
+pub(super) struct Disks(BTreeMap<Disk, Watched>);
+
+#[derive(Default)]
+struct Watched {
+    trend: Trend,
+    state: Option<DiskState>,
+    hanging: Option<oneshot::Receiver<Measured>>,
+}
+
+/// The device and its levels.
+type Measured = io::Result<(u64, Levels)>;
 
 /// What is free, and the capacity.
 #[derive(Clone, Copy)]
@@ -41,22 +55,48 @@ struct Levels {
 }
 
 impl Disks {
-    /// Measures the disk of a directory. `None` if it needs no attention. It blocks.
-    pub(super) fn sample(&mut self, disk: Disk, path: &Path) -> Option<DiskState> {
-        let (device, levels) = match measure(path) {
+    /// Measures the disk of a directory. `None` if it needs no attention.
+    pub(super) async fn sample(&mut self, disk: Disk, path: PathBuf) -> Option<DiskState> {
+        let watched = self.0.entry(disk).or_default();
+        let (device, levels) = match watched.run(MEASURE_MAX, move || measure(&path)).await {
             // The directory of the volumes is created with the first one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             Err(_) => return Some(DiskState::Unknown),
             Ok(measured) => measured,
         };
-        let (trend, state) = self.0.entry(disk).or_default();
+        let Watched { trend, state, .. } = watched;
         let is_filling = trend.extend(device, [levels.bytes.0, levels.inodes.0], Instant::now()).is_some();
         *state = shortage(levels, *state).or(is_filling.then_some(DiskState::FillingUp));
         *state
     }
 }
 
-fn measure(path: &Path) -> io::Result<(u64, Levels)> {
+impl Watched {
+    /// Runs a measurement, unless an earlier one still hangs. It gets a thread of its own, because the process would wait for
+    /// a blocking task when it stops.
+    async fn run(
+        &mut self,
+        limit: Duration,
+        measure: impl FnOnce() -> Measured + Send + 'static,
+    ) -> Measured {
+        let (mut result, limit) = if let Some(hanging) = self.hanging.take() {
+            (hanging, Duration::ZERO)
+        } else {
+            let (sender, result) = oneshot::channel();
+            std::thread::Builder::new()
+                .name("disk".to_owned())
+                .spawn(move || drop(sender.send(measure())))?;
+            (result, limit)
+        };
+        if let Ok(ended) = tokio::time::timeout(limit, &mut result).await {
+            return ended.map_err(io::Error::other)?;
+        }
+        self.hanging = Some(result);
+        Err(io::ErrorKind::TimedOut.into())
+    }
+}
+
+fn measure(path: &Path) -> Measured {
     let stat = nix::sys::statvfs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
     let levels = Levels {
@@ -94,4 +134,21 @@ fn a_disk_near_the_limit_keeps_its_state() {
         state = shortage(Levels { bytes: (bytes, 1000), inodes: (inodes, 1000) }, state);
         assert_eq!(state, expected, "{bytes} {inodes}");
     }
+}
+
+#[cfg(test)]
+#[tokio::test]
+async fn a_measurement_that_hangs_fails_and_is_not_started_twice() {
+    let of_device = |device: u64| -> Measured { Ok((device, Levels { bytes: (1, 1), inodes: (1, 1) })) };
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let hangs = move || released.recv().map_err(io::Error::other).and(of_device(1));
+    let (mut watched, long) = (Watched::default(), Duration::from_secs(600));
+    assert!(watched.run(Duration::ZERO, hangs).await.is_err());
+    assert!(watched.run(long, move || of_device(2)).await.is_err());
+    release.send(()).expect("the thread waits");
+    let mut devices = Vec::new();
+    while devices.len() < 2 {
+        devices.extend(watched.run(long, move || of_device(2)).await.ok().map(|(device, _)| device));
+    }
+    assert_eq!(devices, [1, 2]);
 }

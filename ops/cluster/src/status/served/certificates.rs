@@ -19,6 +19,7 @@ const SECRETS_MAX: usize = 10_000;
 const WARNED_BEFORE: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// How long an order may take without a sign of failure.
 const ORDER_GRACE: SignedDuration = SignedDuration::from_mins(2);
+const MISSING: &str = "it does not exist";
 const OF_ACME: [&str; 3] = ["CertificateFailed", "CertificateRefused", "CertificateDelayed"];
 
 /// A reference to a Secret with a certificate.
@@ -84,7 +85,7 @@ async fn read(sources: &Sources, key: &Key) -> Result<Content, Gap> {
     let is_name = [&key.namespace, &key.name].iter().all(|part| word(part) == part.as_str());
     let secret = if is_name { sources.get::<Object>(&SECRETS, key).await? } else { None };
     let Some(secret) = secret else {
-        return Ok(Content { problem: Some("it does not exist".to_owned()), ..Content::default() });
+        return Ok(Content { problem: Some(MISSING.to_owned()), ..Content::default() });
     };
     let reading = tokio::task::spawn_blocking(move || Content {
         validity: ingress::validity(&secret),
@@ -100,6 +101,9 @@ fn judge(used: &Use<'_>, content: &Content, now: Timestamp) -> Option<Finding> {
     let renewer = if content.is_of_cert_manager { Renewer::CertManager } else { renewer };
     let (namespace, name) = (word(&used.secret.namespace), word(&used.secret.name));
     let fix = match renewer {
+        Renewer::Person if content.problem.as_deref() == Some(MISSING) => {
+            format!("kubectl -n {namespace} create secret tls {name} --cert FILE --key FILE")
+        }
         Renewer::Person => format!(
             "put a valid tls.crt and tls.key into the Secret: kubectl -n {namespace} edit secret {name}"
         ),
@@ -164,6 +168,27 @@ fn order_due(used: &Use<'_>, content: &Content, now: Timestamp) -> Option<Option
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_secret_is_created_and_a_wrong_one_is_edited() {
+        let metadata = Metadata::default();
+        let (about, secret) = (About::new("ingress", &metadata), Key::new("shop", "web"));
+        let used = Use {
+            about,
+            secret,
+            hosts: Vec::new(),
+            changed: None,
+            renewer: Renewer::Person,
+            is_served: true,
+        };
+        for (problem, command) in
+            [(MISSING, "-n shop create secret tls web "), ("no key", "-n shop edit secret web")]
+        {
+            let content = Content { problem: Some(problem.to_owned()), ..Content::default() };
+            let found = judge(&used, &content, Timestamp::UNIX_EPOCH).expect("a finding");
+            assert!(found.fix.contains(command), "{found:?}");
+        }
+    }
 
     #[test]
     fn a_certificate_is_named_before_it_expires_unless_its_renewal_is_not_due() {

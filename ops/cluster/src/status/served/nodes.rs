@@ -3,7 +3,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use netproxy::troubles::Trouble;
-use netproxy::views::Object;
+use netproxy::views::{Object, text};
 
 use super::outcome::{About, GRACE, Outcome, UnhealthyObject, incomplete, named, quoted, word};
 use super::sources::{Gap, Renewal, Sources, condition, has_lasted, is_ready, is_simulated, said};
@@ -54,7 +54,7 @@ fn judge(nodes: &[Object], now: Timestamp) -> Outcome {
                 .extend((!is_starting).then(|| about.finding(Name::NodeNotReady, state, about.describe())));
         }
         outcome.findings.extend(of_pressure(node));
-        match node.metadata.annotations.get(ANNOTATION).map(|text| serde_json::from_str(text)) {
+        match report_of(node) {
             Some(Ok(report)) => outcome.findings.extend(of_report(about, &report, now)),
             Some(Err(_)) => {
                 let what = format!("the report of node {} cannot be read", node.metadata.name);
@@ -76,6 +76,14 @@ fn judge(nodes: &[Object], now: Timestamp) -> Outcome {
         )
     }));
     outcome
+}
+
+/// `None` also for a report that another version of the agent has left.
+fn report_of(node: &Object) -> Option<serde_json::Result<NodeReport>> {
+    let report = serde_json::from_str::<NodeReport>(node.metadata.annotations.get(ANNOTATION)?);
+    let running = text(&node.status["nodeInfo"]["kubeletVersion"]);
+    let is_stale = !running.is_empty() && report.as_ref().is_ok_and(|report| report.version != running);
+    (!is_stale).then_some(report)
 }
 
 fn of_lease(node: &Object, Renewal { claimed, stored }: Renewal, now: Timestamp) -> Option<Finding> {
@@ -116,9 +124,14 @@ fn of_report(about: About<'_>, report: &NodeReport, now: Timestamp) -> Vec<Findi
     found.extend(
         report.troubles().filter_map(|(trouble, detail)| of_trouble(about, trouble, &quoted(detail))),
     );
-    if report.is_runtime_down {
-        let fix = "on its host: systemctl restart containerd";
-        found.push(about.finding(Name::NodeRuntimeDown, "cannot connect to its container runtime", fix));
+    if let Some(socket) = &report.dead_runtime {
+        let fix = if socket.starts_with("/run/kontiki-containerd/") {
+            "on its host: sudo systemctl restart kontiki-containerd"
+        } else {
+            "on its host, start the container runtime that has this socket"
+        };
+        let state = format!("cannot connect to its container runtime at {}", quoted(socket));
+        found.push(about.finding(Name::NodeRuntimeDown, state, fix));
     }
     if let Some(components) = named(report.panics.iter().cloned()) {
         let state = format!("has aborted work after a panic in {}", quoted(&components));
@@ -181,7 +194,7 @@ fn of_certificate(
 
 fn of_trouble(about: About<'_>, trouble: Trouble, detail: &str) -> Option<Finding> {
     const CHECK: &str = "on its host: kontiki check";
-    const NAMESERVERS: &str = "compare /etc/resolv.conf on its host, and the ConfigMaps kube-dns and coredns-custom, with docs/operate/dns.md";
+    const NAMESERVERS: &str = "check the ConfigMaps kube-dns and coredns-custom, and /etc/resolv.conf on its host; after a change of that file, restart Kontiki there";
     let (name, state, fix) = match trouble {
         Trouble::ServiceRules => (Name::NodeRulesRefused, "cannot apply the rules of Services", CHECK),
         Trouble::PolicyRules => (Name::NodeRulesRefused, "cannot apply the rules of NetworkPolicies", CHECK),
@@ -251,7 +264,7 @@ mod tests {
                 "NodeNameserversLost NodeRulesRefused",
             ),
             (
-                r#"{"isRuntimeDown":true,"panics":["evil"],"subject":"node/other"}"#,
+                r#"{"deadRuntime":"/evil","panics":["evil"],"subject":"node/other"}"#,
                 "NodeRuntimeDown NodePanicked",
             ),
             (r#"{"hasUnreadableCertificates":true}"#, "CheckIncomplete"),
@@ -265,6 +278,29 @@ mod tests {
                 expected,
                 "{report}"
             );
+        }
+    }
+
+    #[test]
+    fn a_report_of_another_version_counts_as_missing() {
+        for (running, expected) in [("v2", "NodeDiskFull"), ("v1", "NodeNotReporting")] {
+            let report = r#"{"version":"v2","disks":{"pods":"full"}}"#;
+            let mut node = node(99, json!([{"type": "Ready", "status": "True"}]), Some(report));
+            node.status["nodeInfo"] = json!({"kubeletVersion": running});
+            assert_eq!(names(node), expected);
+        }
+    }
+
+    #[test]
+    fn only_the_runtime_that_kontiki_has_installed_is_restarted_by_name() {
+        for (socket, is_own) in
+            [("/run/kontiki-containerd/containerd.sock", true), ("/run/crio/crio.sock", false)]
+        {
+            let report = NodeReport { dead_runtime: Some(socket.to_owned()), ..NodeReport::default() };
+            let found = of_report(About::new("node", &Object::default().metadata), &report, NOW);
+            assert!(found[0].what.ends_with(socket), "{found:?}");
+            assert_eq!(found[0].fix.contains("systemctl"), is_own, "{found:?}");
+            assert_eq!(found[0].fix.ends_with("restart kontiki-containerd"), is_own, "{found:?}");
         }
     }
 

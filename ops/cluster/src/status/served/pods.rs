@@ -1,9 +1,11 @@
 //! Finds the pods that are pending or keep failing, and why. They belong to the users, and do not change the health.
 
-use jiff::SignedDuration;
+use std::collections::BTreeMap;
+
+use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use netproxy::views::{items, text};
-use runtime::{Metadata, Resource};
+use netproxy::views::{Object, items, text};
+use runtime::{Key, Metadata, Resource};
 use serde::Deserialize;
 
 use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, UnhealthyObject, quoted, word};
@@ -12,8 +14,16 @@ use crate::status::catalog::Name;
 use crate::status::finding::Finding;
 
 const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
+const VOLUMES: Resource = Resource::cluster("", "v1", "persistentvolumes", "PersistentVolume");
+const ATTACHMENTS: Resource =
+    Resource::cluster("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment");
+/// Late attachments for one status. Each takes a request, and the pods of further ones are reported without this cause.
+const LATE_ATTACHMENTS_MAX: usize = 200;
+const CREATING: &str = "ContainerCreating";
+const ATTACH_FIX: &str =
+    "start the controller of its driver, or stop the other user of the volume: kubectl get volumeattachments";
 /// The reasons of a container that only waits for its turn.
-const STARTING: [&str; 3] = ["", "ContainerCreating", "PodInitializing"];
+const STARTING: [&str; 3] = ["", CREATING, "PodInitializing"];
 const OF_PULLS: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull"];
 /// The first attempts to mount a volume fail while it is being attached.
 const VOLUME_GRACE: SignedDuration = SignedDuration::from_secs(20);
@@ -41,8 +51,13 @@ struct Spec {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Volume {
+    name: String,
     persistent_volume_claim: Value,
+    ephemeral: Value,
 }
+
+/// Why volumes are not attached, by their node and their claim.
+type Unattached = BTreeMap<(String, Key), String>;
 
 /// Why a pod is pending.
 struct Cause {
@@ -60,13 +75,22 @@ struct Failure<'a> {
 }
 
 pub(super) async fn check_pending(sources: &Sources) -> Result<Outcome, Gap> {
-    let mut outcome = Outcome::default();
+    let (mut outcome, mut unattached) = (Outcome::default(), None);
     for pod in sources.list(&PODS, "", "status.phase=Pending", Some::<Pod>).await? {
         let is_bound = !pod.spec.node_name.is_empty();
-        let cause = match is_bound {
+        let mut cause = match is_bound {
             true => on_node(&pod, sources.warning(&pod.metadata.uid, &[]).await),
             false => unscheduled(&pod),
         };
+        // The event about a volume that is not attached comes only after minutes.
+        if cause.reason == CREATING && claims(&pod).next().is_some() {
+            if unattached.is_none() {
+                unattached = Some(read_unattached(sources).await?);
+            }
+            let why =
+                claims(&pod).find_map(|claim| unattached.as_ref()?.get(&(pod.spec.node_name.clone(), claim)));
+            cause = why.cloned().map_or(cause, not_attached);
+        }
         outcome.pending_pods.push(UnhealthyObject::new(&pod.metadata, &cause.reason));
         if let Some(failing) = failing(&pod) {
             outcome.append(failing);
@@ -81,6 +105,44 @@ pub(super) async fn check_pending(sources: &Sources) -> Result<Outcome, Gap> {
         }
     }
     Ok(outcome)
+}
+
+fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
+    pod.spec.volumes.iter().filter_map(|volume| {
+        let generated =
+            volume.ephemeral.is_object().then(|| format!("{}-{}", pod.metadata.name, volume.name));
+        let name = volume.persistent_volume_claim["claimName"].as_str().or(generated.as_deref())?;
+        Some(Key::new(&pod.metadata.namespace, name))
+    })
+}
+
+async fn read_unattached(sources: &Sources) -> Result<Unattached, Gap> {
+    let late = |attachment: Object| lateness(&attachment, sources.now()).map(|why| (attachment.spec, why));
+    let mut unattached = Unattached::new();
+    for (spec, why) in sources.list(&ATTACHMENTS, "", "", late).await?.into_iter().take(LATE_ATTACHMENTS_MAX)
+    {
+        let key = Key::new("", text(&spec["source"]["persistentVolumeName"]));
+        if let Some(volume) = sources.get::<Object>(&VOLUMES, &key).await? {
+            let claim = &volume.spec["claimRef"];
+            let claim = Key::new(text(&claim["namespace"]), text(&claim["name"]));
+            unattached.insert((text(&spec["nodeName"]).to_owned(), claim), why);
+        }
+    }
+    Ok(unattached)
+}
+
+/// What is wrong with a VolumeAttachment that should have been attached by now.
+fn lateness(Object { metadata, spec, status, .. }: &Object, now: Timestamp) -> Option<String> {
+    let volume = spec["source"]["persistentVolumeName"].as_str().filter(|name| word(name) == *name)?;
+    let is_late = status["attached"] != true && has_lasted(metadata.creation_timestamp, VOLUME_GRACE, now);
+    let error = said(&status["attachError"]).map(|error| format!(": {error}")).unwrap_or_default();
+    is_late.then(|| {
+        format!("its volume {volume} is not attached by the driver {}{error}", text(&spec["attacher"]))
+    })
+}
+
+fn not_attached(reason: String) -> Cause {
+    Cause { name: Name::PodVolumeNotAttached, reason, fix: ATTACH_FIX.to_owned(), grace: VOLUME_GRACE }
 }
 
 /// It reads all running pods, because no selector knows the state of containers.
@@ -202,15 +264,14 @@ fn on_node(pod: &Pod, warning: Option<&Warning>) -> Cause {
         warning.filter(|one| !is_prepared && one.reason != "FailedScheduling")
     else {
         let reason = match containers(&pod.status).next() {
-            Some(_) => "ContainerCreating".to_owned(),
+            Some(_) => CREATING.to_owned(),
             None => format!("its node {} has not started it", pod.spec.node_name),
         };
         return cause(Name::PodNotStarting, reason, START_GRACE);
     };
     let whole = format!("{reason}: {message}");
     if reason == "FailedAttachVolume" || message.contains("VolumeAttachment") {
-        let fix = "start the controller of its driver, or stop the other user of the volume: kubectl get volumeattachments";
-        return Cause { fix: fix.to_owned(), ..cause(Name::PodVolumeNotAttached, whole, VOLUME_GRACE) };
+        return not_attached(whole);
     }
     cause(
         if reason == "FailedMount" { Name::PodVolumeNotMounted } else { Name::PodNotStarting },
@@ -224,6 +285,22 @@ mod tests {
     use json_tree::json;
 
     use super::*;
+
+    #[test]
+    fn an_attachment_is_late_after_its_grace_period() {
+        let late = "its volume disk is not attached by the driver test.io";
+        for (status, seconds, expected) in [
+            (json!({"attached": false}), 5, None),
+            (json!({"attached": true}), 30, None),
+            (json!({"attached": false}), 30, Some(late.to_owned())),
+            (json!({"attachError": {"message": "busy"}}), 30, Some(format!("{late}: busy"))),
+        ] {
+            let spec = json!({"attacher": "test.io", "source": {"persistentVolumeName": "disk"}});
+            let mut attachment = Object { spec, status, ..Object::default() };
+            attachment.metadata.creation_timestamp = Some(Timestamp::UNIX_EPOCH);
+            assert_eq!(lateness(&attachment, Timestamp::constant(seconds, 0)), expected);
+        }
+    }
 
     #[test]
     fn a_container_fails_in_each_state_between_two_starts() {

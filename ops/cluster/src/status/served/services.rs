@@ -1,6 +1,7 @@
 //! Finds the Services without ready pods, and the load balancers without their addresses.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
+use netproxy::balancer::ADDRESS_LOST;
 use netproxy::model::{BALANCER_CONDITION, INGRESS_NAMESPACE};
 use netproxy::views::{Object, items, text};
 use runtime::Key;
@@ -10,8 +11,6 @@ use super::sources::{Backends, CONFIG_MAPS, Gap, Sources, condition, has_lasted,
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
 
-/// A Service whose condition became false within this time of its creation has never had an address.
-const FIRST_PLAN_MAX: SignedDuration = SignedDuration::from_secs(3);
 const POOL: &str = "kubectl -n kube-system edit configmap load-balancer";
 
 pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
@@ -77,9 +76,7 @@ fn of_balancer(Object { metadata, spec, status, .. }: &Object, now: Timestamp) -
         let is_due = has_lasted(metadata.creation_timestamp, GRACE, now);
         return is_due.then(|| about.finding(Name::LoadBalancerPending, state, about.describe()));
     };
-    let was_assigned = since
-        .zip(metadata.creation_timestamp)
-        .is_some_and(|(since, created)| since.duration_since(created) > FIRST_PLAN_MAX);
+    let (was_assigned, why) = why.strip_prefix(ADDRESS_LOST).map_or((false, why), |why| (true, why));
     let (name, state) = match () {
         () if metadata.key() == Key::new(INGRESS_NAMESPACE, "ingress") => {
             (Name::IngressProxyWithoutAddress, "has no address, so no Ingress has one")
@@ -95,4 +92,20 @@ fn of_balancer(Object { metadata, spec, status, .. }: &Object, now: Timestamp) -
     // The first node of a cluster becomes Ready within the longer period.
     let grace = if own["reason"] == "NoNodes" { GRACE } else { SHORT_GRACE };
     has_lasted(since, grace, now).then(|| about.finding(name, format!("{state}: {}", quoted(why)), fix))
+}
+
+#[test]
+fn only_a_service_that_had_an_address_has_lost_it() {
+    for (prefix, expected) in [("", Name::LoadBalancerPending), (ADDRESS_LOST, Name::LoadBalancerAddressLost)]
+    {
+        let (message, since) = (format!("{prefix}the port is taken"), "1970-01-01T01:00:00Z");
+        let own = json_tree::json!({"type": BALANCER_CONDITION, "status": "False", "message": message, "lastTransitionTime": since});
+        let (spec, status) =
+            (json_tree::json!({"type": "LoadBalancer"}), json_tree::json!({"conditions": [own]}));
+        let mut service = Object { spec, status, ..Object::default() };
+        service.metadata.creation_timestamp = Some(Timestamp::UNIX_EPOCH);
+        let found = of_balancer(&service, Timestamp::constant(86_400, 0)).expect("a finding");
+        assert_eq!(Name::of(&found.name), Some(expected));
+        assert!(found.what.ends_with("address: the port is taken"), "{found:?}");
+    }
 }
