@@ -224,7 +224,7 @@ impl Restore {
     }
 
     fn as_copy(&self, source: &Source, dir: &Path) -> CommandOutput {
-        check_host(source)?;
+        check_host(&[Path::new(ROOT), Path::new(PODS_DIR)])?;
         let wait = self.wait_for_nodes.unwrap_or_default();
         let rehearsal = source.copy(if self.volumes { Volumes::Restored(wait) } else { Volumes::Empty })?;
         let (mut warnings, volumes) = (rehearsal.copy.changes.clone(), rehearsal.copy.volumes);
@@ -246,12 +246,51 @@ impl Restore {
     }
 }
 
-/// Refuses a copy on a node of the original. Its node agent would take the pods and the volumes there for its own.
-fn check_host(source: &Source) -> Result<(), Failure> {
-    let volumes = Volume::all(&source.state).map(|volume| Path::new(ROOT).join(volume.place.directory()));
-    let pods = source.state.list("pods", None, None).map(|pod| Path::new(PODS_DIR).join(&*pod.object.uid));
-    let Some(path) = volumes.chain(pods).find(|path| path.exists()) else { return Ok(()) };
-    Err(Failure::new(Code::Conflict, "cannot restore a copy on a node of its original")
-        .why(format!("the node of the copy would use or remove {}", path.display()))
-        .fix("restore it on another host, or use `kontiki local create --from` or `kontiki dev --from`"))
+/// Refuses a copy on a host that has anything in these directories. Its node agent would take the pods and the volumes there
+/// for its own. The backup cannot tell whose they are, because the original has gone on since.
+fn check_host(directories: &[&Path]) -> Result<(), Failure> {
+    for directory in directories {
+        let listed = std::fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
+        let entries = match listed {
+            Ok(entries) => entries,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            Err(error) => {
+                return Err(Failure::new(
+                    Code::Permission,
+                    "cannot tell whether this host has pods or volumes",
+                )
+                .why(format!("cannot read {}: {error}", directory.display()))
+                .fix("run the command as root"));
+            }
+        };
+        if let Some(entry) = entries.iter().find(|entry| entry.file_name() != "lost+found") {
+            return Err(Failure::new(
+                Code::Conflict,
+                "cannot restore a copy on a host that has pods or volumes",
+            )
+            .why(format!("the node of the copy would use or remove {}", entry.path().display()))
+            .fix(
+                "restore it on another host, or use `kontiki local create --from` or `kontiki dev --from`",
+            ));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_needs_a_host_without_any_pod() {
+        let pods = std::env::temp_dir().join(format!("kontiki-copy-host-{}", std::process::id()));
+        let code = |directory: &Path| check_host(&[directory]).err().map(|failure| failure.code());
+        assert_eq!(code(&pods), None);
+        std::fs::create_dir_all(pods.join("lost+found")).expect("a directory");
+        assert_eq!(code(&pods), None);
+        std::fs::write(pods.join("newer"), "").expect("a file");
+        assert_eq!(code(&pods), Some(Code::Conflict as u8));
+        assert_eq!(code(&pods.join("newer")), Some(Code::Permission as u8), "it cannot be listed");
+        std::fs::remove_dir_all(&pods).expect("the removal");
+    }
 }

@@ -39,16 +39,25 @@ impl CreateFlags {
         let has_volumes = rehearsal.restores_volumes();
         let write = |dir: &std::path::Path| create_server_dir(dir, |dir| rehearsal.write(dir));
         let cluster = create.run_as_copy(&settings, write, progress)?;
+        let name = &cluster.name;
         if has_volumes {
             let remote = Remote::read(&[cluster.kubeconfig()], Overrides::default())?;
             let patience = create.timeout() + wait.unsigned_abs();
             let ended = run(async {
                 let client = runtime::Client::new(remote.client("kontiki"));
-                volume::follow_restore(&client, &cluster.name, patience, progress).await
+                volume::follow_restore(&client, name, patience, progress).await
             })?;
             writeln!(std::io::stderr(), "{}", ended.text()).step("cannot write to stderr")?;
-            ended.result()?;
+            // A new operation lacks the password of the original's backups.
+            ended.result().map_err(|failure| {
+                failure.fix(format!("run `kontiki local delete {name}`, and create the copy again"))
+            })?;
         }
-        usage(&cluster)
+        usage(&cluster)?;
+        writeln!(
+            std::io::stderr(),
+            "! pass --name {name} to commands of kontiki: on a server, restore, backup, volume and secrets ignore KUBECONFIG"
+        )
+        .step("cannot write to stderr")
     }
 }

@@ -22,7 +22,7 @@ before=$(contents)
 
 create=("$KONTIKI" local create "$copy" --offline --from "$backups" --keys keys --image "$CACHE/images/busybox.tar")
 "${create[@]}" >/dev/null 2>report
-shows '*cache in default starts without its data*default/data is restored on server-0*' cat report
+shows '*cache in default starts without its data*default/data is restored on server-0*pass --name *' cat report
 shows '*exists*never replaces*' ends 7 "${create[@]}"
 shows 'rope' of_copy exec shop -- cat /data/orders
 shows '0' of_copy exec shop -- sh -c 'ls /cache | wc -l'

@@ -82,6 +82,8 @@ is_confined() {
     test "$(field cronjob/bills .spec.suspend) $(field job/migration .spec.suspend)" = 'true true'
     test "$(field pvc/data .spec.volumeName)$(field service/direct .spec.externalIPs)$(field service/front .status.loadBalancer.ingress)" = ''
     shows '10.50.*' field service/front .spec.clusterIP
+    test "$(field endpoints/db-config .metadata.annotations.initialize 2>/dev/null)" = 7
+    eventually kubectl -n kube-public get configmap kube-root-ca.crt
     fails NotFound kubectl get pod task
     fails NotFound kubectl get apiservice v1.remote.example.com
     objects | fails 'cronjobs.batch/bills is suspended' kubectl apply -f -
@@ -112,7 +114,7 @@ dev() {
     shows 'KUBECONFIG=*' cat ready
 }
 dev
-has dev.log 'secrets/\* are left out' 'widgets.example.com/\* are left out (1)'
+has dev.log 'secrets/\* are left out' 'widgets.example.com/\* are left out (1)' 'services/front in default gets no address'
 fails NotFound kubectl get secret password
 stop $!
 : >ready
@@ -133,6 +135,9 @@ chmod -R u+w backups
 echo '== restore --cluster --copy'
 "${restore[@]}" --data-dir copy --copy >report
 has report 'kontiki-backup .*left out' 'pods/share .*type nfs' 'pods/speaker .*network of its host' 'pods/\* have the passwords'
+has report 'services/second .*shares port 80/TCP .* default/front' 'services/shell .*gets no address' 'endpoints/database .*loses its addresses' \
+    'claims/data .*starts without its data' 'claims/static .*stays Pending.*allow-in-copy' 'configmaps/kontiki-notes .*left out' 'secrets/kontiki-notes .*left out'
+test "$(grep -c 'belong to the servers' report)" = 2
 serve copy
 is_confined
 has applied '"share" is forbidden' '"speaker" is forbidden'
@@ -143,6 +148,7 @@ shows '*orders no certificates*' kubectl events --for ingress/shop
 fails 'is a copy' "$KONTIKI" backup schedule "$PWD/backups" --data-dir copy
 fails 'is a copy' "$KONTIKI" backup create "$PWD/backups" --data-dir copy
 fails 'is a copy' "$KONTIKI" backup create "$PWD/backups" --data-dir copy --no-volumes
+fails 'is a copy, which sends nothing' "$KONTIKI" notify test
 fails 'no backup of this cluster' "$KONTIKI" restore -n kube-system --from backups --at latest --data-dir copy
 test ! -s calls
 test "$(contents)" = "$before"

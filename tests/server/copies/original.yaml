@@ -26,6 +26,11 @@ items:
   spec: {containers: [{name: main, image: busybox}], volumes: [{name: files, nfs: {server: 127.0.0.1, path: /}}]}
 - {apiVersion: v1, kind: Pod, metadata: {name: speaker}, spec: {hostNetwork: true, containers: [{name: main, image: busybox}]}}
 - {apiVersion: v1, kind: Service, metadata: {name: front}, spec: {type: LoadBalancer, ports: [{port: 80}]}}
+- {apiVersion: v1, kind: Service, metadata: {name: second}, spec: {type: LoadBalancer, ports: [{port: 80}]}}
+- {apiVersion: v1, kind: Service, metadata: {name: shell}, spec: {type: LoadBalancer, ports: [{port: 22}]}}
+- {apiVersion: v1, kind: Endpoints, metadata: {name: db-config, annotations: {initialize: '7'}}}
+- {apiVersion: v1, kind: ConfigMap, metadata: {name: kontiki-notes, namespace: kube-system}}
+- {apiVersion: v1, kind: Secret, metadata: {name: kontiki-notes, namespace: kube-system}}
 - {apiVersion: v1, kind: Service, metadata: {name: direct}, spec: {externalIPs: [192.0.2.20], ports: [{port: 80}]}}
 - {apiVersion: v1, kind: Service, metadata: {name: alias}, spec: {type: ExternalName, externalName: localhost}}
 - {apiVersion: v1, kind: Service, metadata: {name: manual}, spec: {ports: [{port: 443}]}}
@@ -56,6 +61,10 @@ items:
   kind: PersistentVolumeClaim
   metadata: {name: data}
   spec: {storageClassName: cloud, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+- apiVersion: v1
+  kind: PersistentVolumeClaim
+  metadata: {name: static}
+  spec: {storageClassName: '', volumeName: folder, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 - apiVersion: storage.k8s.io/v1
   kind: VolumeAttachment
   metadata: {name: attached}
@@ -77,8 +86,8 @@ items:
     name: down.example.com
     clientConfig: {service: {namespace: default, name: down}}
     objectSelector: {}
-    rules: [{apiGroups: [''], apiVersions: [v1], operations: [CREATE], resources: [secrets]}]
-    matchConditions: [{name: credentials, expression: "object.metadata.name == 'front-proxy-ca'"}]
+    rules: [{apiGroups: [''], apiVersions: [v1], operations: [CREATE], resources: [secrets, configmaps]}]
+    matchConditions: [{name: credentials, expression: "object.metadata.name in ['front-proxy-ca', 'kube-root-ca.crt']"}]
 - apiVersion: admissionregistration.k8s.io/v1
   kind: MutatingWebhookConfiguration
   metadata: {name: changes}

@@ -28,6 +28,26 @@ const OF_HOSTS: [&str; 7] = [
     "resourceslices.resource.k8s.io",
 ];
 
+/// How the names of the servers' own ConfigMaps and Secrets in kube-system continue after `kontiki-`. One that ends with a
+/// hyphen is a prefix.
+const OF_SERVERS: [&str; 12] = [
+    "acme-",
+    "backup",
+    "cluster",
+    "encryption",
+    "encryption-removal",
+    "invitation-",
+    "notified",
+    "server-token",
+    "servers",
+    "signing-keys",
+    "volume-backups",
+    "volume-operation-",
+];
+
+/// The ports that the built-in load balancer gives no Service on the addresses of nodes, besides the node ports.
+const OF_NODES: [u64; 8] = [22, 6443, 6444, 8472, 10_053, 10_250, 10_256, 51_820];
+
 /// Examines one object, and may change it.
 type Rule<'a> = fn(&mut Plan<'a>, &Key, &mut Value) -> Fate;
 
@@ -52,12 +72,15 @@ pub(super) struct Plan<'a> {
     pub(super) volumes: usize,
     /// The sentences about owners, which each of their pods would repeat.
     pub(super) said: BTreeSet<String>,
+    /// The first load balancer that needs each port of the nodes, such as `443/TCP`.
+    ports: BTreeMap<String, Key>,
 }
 
 impl<'a> Plan<'a> {
     pub(super) fn new(original: Original<'a>, data: &'a VolumeData) -> Self {
-        let (edits, said) = (BTreeMap::new(), BTreeSet::new());
-        let mut plan = Self { original, data, edits, changes: vec![], effects: vec![], volumes: 0, said };
+        let (edits, said, ports) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        let mut plan =
+            Self { original, data, edits, changes: vec![], effects: vec![], volumes: 0, said, ports };
         let mut unreadable = BTreeMap::<&str, usize>::new();
         for entry in original.view.entries() {
             let key = &entry.object.key;
@@ -159,7 +182,7 @@ impl<'a> Plan<'a> {
             (_, "kube-root-ca.crt")
             | ("kube-public", "cluster-info")
             | ("kube-system", "extension-apiserver-authentication") => Fate::LeftOut,
-            ("kube-system", name) if name.starts_with("kontiki-") => Fate::LeftOut,
+            ("kube-system", name) if name.starts_with("kontiki-") => self.reserved(key),
             // A server that lacks the file of such a record would delete its objects.
             ("kube-system", _) if !object["metadata"]["labels"]["kontiki.local/manifest"].is_null() => {
                 Fate::LeftOut
@@ -178,11 +201,22 @@ impl<'a> Plan<'a> {
             self.change(key, "gets a new token");
             return Fate::Kept;
         }
-        let is_of_servers = key.name.starts_with("kontiki-")
-            || key.name.ends_with(".node-password.k3s")
+        if &*key.namespace == "kube-system" && key.name.starts_with("kontiki-") {
+            return self.reserved(key);
+        }
+        let is_of_servers = key.name.ends_with(".node-password.k3s")
             || &*key.name == "front-proxy-ca"
             || secret["type"] == "bootstrap.kubernetes.io/token";
         if &*key.namespace == "kube-system" && is_of_servers { Fate::LeftOut } else { Fate::Kept }
+    }
+
+    /// Leaves out an object that has a name like those of the servers' records, and reports it unless it is one.
+    fn reserved(&mut self, key: &Key) -> Fate {
+        let rest = key.name.strip_prefix("kontiki-").unwrap_or_default();
+        if !OF_SERVERS.iter().any(|own| rest == *own || (own.ends_with('-') && rest.starts_with(*own))) {
+            self.change(key, "is left out: names that begin with kontiki- belong to the servers there");
+        }
+        Fate::LeftOut
     }
 
     fn trust_bundle(&mut self, _: &Key, bundle: &mut Value) -> Fate {
@@ -199,14 +233,48 @@ impl<'a> Plan<'a> {
             true => "has a load balancer, whose addresses the cluster keeps using",
             false => "has externalIPs, for which the nodes accept traffic",
         };
-        self.confine(key, service, effect);
         if !is_balancer {
+            self.confine(key, service, effect);
             return Fate::Kept;
+        }
+        let mut changes = confine(&key.resource, service);
+        if !changes.is_empty() {
+            self.effect(key, effect);
+        }
+        if let Some(lack) = self.lack_of_address(key, service) {
+            changes.retain(|change| !change.starts_with("gets its addresses"));
+            changes.push(lack);
+        }
+        if !changes.is_empty() {
+            self.change(key, &changes.join(", and "));
         }
         // A cloud controller deletes the load balancer of a Service that has its finalizer and another class.
         remove(service, "metadata.finalizers");
         set(service, "status", json!({"loadBalancer": {}}));
         if at(service, "metadata.deletionTimestamp").is_some() { Fate::LeftOut } else { Fate::Kept }
+    }
+
+    /// Says why a load balancer may stay without an address. A copy has no pool, so all of them share the ports of its nodes.
+    fn lack_of_address(&mut self, key: &Key, service: &Value) -> Option<String> {
+        if matches!(self.data, VolumeData::Simulated) {
+            return Some("gets no address: kontiki dev runs no load balancer".to_owned());
+        }
+        let mut wanted = Vec::new();
+        for entry in list_at(service, "spec.ports") {
+            let number = entry["port"].as_u64().unwrap_or_default();
+            if OF_NODES.contains(&number) || (30_000..=32_767).contains(&number) {
+                return Some(format!("gets no address: the nodes need port {number} themselves"));
+            }
+            let port = format!("{number}/{}", str_at(entry, "protocol"));
+            if let Some(Key { namespace, name, .. }) = self.ports.get(&port) {
+                return Some(format!(
+                    "shares port {port} of the nodes with {namespace}/{name}: only one of them gets an address"
+                ));
+            }
+            wanted.push((port, key.clone()));
+        }
+        self.ports.extend(wanted);
+        None
     }
 
     fn ingress(&mut self, _: &Key, ingress: &mut Value) -> Fate {
@@ -215,12 +283,32 @@ impl<'a> Plan<'a> {
     }
 
     /// All addresses are those of the original. The controllers write the objects of Services with selectors again.
+    /// Other Endpoints stay, because programs such as Patroni keep their state in the annotations.
     fn endpoints(&mut self, key: &Key, object: &mut Value) -> Fate {
-        let manager = &object["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"];
-        let is_mirror = *manager == "endpointslicemirroring-controller.k8s.io";
-        if !is_mirror && !confine(&key.resource, object).is_empty() {
-            self.change(key, "is left out: it has addresses outside the cluster");
+        let labels = &object["metadata"]["labels"];
+        let manager = labels["endpointslice.kubernetes.io/managed-by"].as_str().unwrap_or_default();
+        if manager == "endpointslicemirroring-controller.k8s.io"
+            || (&*key.namespace, &*key.name) == ("default", "kubernetes")
+        {
+            return Fate::LeftOut;
+        }
+        let is_written_again = manager == "endpointslice-controller.k8s.io"
+            || labels["endpoints.kubernetes.io/managed-by"] == "endpoint-controller";
+        let had_addresses = !list_at(object, "subsets").is_empty();
+        let is_outside = !confine(&key.resource, object).is_empty();
+        if is_outside {
             self.effect(key, "leads connections to addresses outside the cluster");
+        }
+        let why = if is_outside { "lead outside the cluster" } else { "are those of the original" };
+        if &*key.resource == "endpoints" && !is_written_again {
+            if had_addresses {
+                self.change(key, &format!("loses its addresses: they {why}"));
+            }
+            remove(object, "subsets");
+            return Fate::Kept;
+        }
+        if is_outside || !is_written_again {
+            self.change(key, &format!("is left out: its addresses {why}"));
         }
         Fate::LeftOut
     }

@@ -1,8 +1,9 @@
 //! The volumes of a copy. It has only built-in ones, and none of them names a host or data of the original.
 
 use api_objects::copies::{LOCK, Place};
-use api_objects::directories::{self, HOSTNAME};
+use api_objects::directories::{self, HOSTNAME, annotation};
 use api_objects::provisioning::{FILLED_BY, SELECTED_NODE};
+use api_objects::rehearsal::ALLOW;
 use api_objects::tree::{at, remove, set, str_at};
 use api_objects::volume_backups::{STATUS, is_ephemeral};
 use json_tree::{Value, json};
@@ -13,6 +14,8 @@ use super::plan::{Fate, Plan};
 
 /// The host of what was on a node of the original. A node of the copy may have the name of such a node.
 pub const GONE: &str = "node-of-the-original";
+
+const CLASSES: &str = "storageclasses.storage.k8s.io";
 
 /// The annotations with which a claim is bound, or asks a provisioner for a volume.
 const OF_BINDING: [&str; 5] = [
@@ -75,7 +78,13 @@ impl Plan<'_> {
                     None => return Fate::Kept,
                 },
             };
-            self.change(key, &format!("starts without its data: {why}"));
+            let text = match self.lack_of_volume(claim) {
+                None => format!("starts without its data: {why}"),
+                Some(lack) => format!(
+                    "stays Pending: {why}, and {lack}; create a PersistentVolume for it with the annotation {ALLOW}=true"
+                ),
+            };
+            self.change(key, &text);
             for path in ["spec.volumeName", "spec.dataSource", "spec.dataSourceRef", "spec.selector"] {
                 remove(claim, path);
             }
@@ -83,6 +92,25 @@ impl Plan<'_> {
         unannotate(claim, &OF_BINDING);
         set(claim, "status", json!({"phase": "Pending"}));
         Fate::Kept
+    }
+
+    /// Why an unbound claim gets no empty volume. Its class is not replaced, because a chart could not be applied again.
+    fn lack_of_volume(&self, claim: &Value) -> Option<&'static str> {
+        if str_at(claim, "spec.volumeMode") == "Block" {
+            return Some("built-in volumes are no block devices");
+        }
+        let named = annotation(claim, "volume.beta.kubernetes.io/storage-class")
+            .or(claim["spec"]["storageClassName"].as_str());
+        let has_class = match named {
+            Some(name) => self.original.view.find(CLASSES, "", name).is_some(),
+            None => {
+                let all = self.original.view.list(CLASSES, None, None);
+                all.filter_map(|entry| self.original.decode(entry)).any(|class| {
+                    annotation(&class, "storageclass.kubernetes.io/is-default-class") == Some("true")
+                })
+            }
+        };
+        (!has_class).then_some("it has no StorageClass")
     }
 
     /// Why the copy lacks a built-in volume.

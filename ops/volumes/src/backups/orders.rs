@@ -136,9 +136,13 @@ pub fn snapshots<'a>(
 ) -> BoxFuture<'a, Result<Vec<Snapshot>, Failure>> {
     Box::pin(async move {
         let repository = Destination::new(destination).repository(volume)?;
-        // Only the first server of a copy can open the backups of the original.
-        let is_locked = context.original_password().is_none() && is_copy(&context.store.view());
-        if is_locked || repository.backup_files().await?.is_empty() {
+        // An empty list would end the restore without data while the first server is down.
+        if context.original_password().is_none() && is_copy(&context.store.view()) {
+            return Err(Failure::new(Code::Conflict, "cannot open the backups of the original")
+                .why("only the first server of a copy has their password, until the volumes are restored")
+                .fix("start that server if it is down; for data of another time, create another copy"));
+        }
+        if repository.backup_files().await?.is_empty() {
             return Ok(Vec::new());
         }
         repository.snapshots(&password_for_reading(context).await?).await

@@ -58,6 +58,10 @@ fn founds_copy(write: &Write<'_>, object: &Tree) -> bool {
             _ if write.user.name == users::APISERVER => true,
             // The approval of a node's certificate needs a review.
             "certificatesigningrequests" | "subjectaccessreviews" => true,
+            // No pod starts in a namespace that lacks the new CA.
+            "configmaps" if tree::str_at(object, "metadata.name") == "kube-root-ca.crt" => {
+                is_component(write)
+            }
             "configmaps" => is_record(),
             _ => false,
         }
