@@ -180,7 +180,7 @@ impl Facts {
                 None => "an earlier version",
             };
             format!(
-                "server {} ({version}): replace the binary, restart it, wait for `kontiki status`",
+                "server {} ({version}): replace the binary, restart it, wait until `kontiki status` is healthy or unknown",
                 server
                     .name
                     .as_ref()
