@@ -403,9 +403,9 @@ fn administrator() -> UserInfo {
     UserInfo::authenticated(users::ADMIN, &[groups::MASTERS])
 }
 
-/// The identity with which the API server reads the status.
+/// The identity with which this server evaluates the health of the cluster.
 fn observer() -> UserInfo {
-    UserInfo::authenticated(users::APISERVER, &[groups::MASTERS])
+    UserInfo::authenticated(users::STATUS, &[groups::MASTERS])
 }
 
 /// Lets a member of a cluster take part in the rotations of keys. Returns the steps that it has to take.

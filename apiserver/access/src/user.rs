@@ -39,6 +39,8 @@ pub mod users {
     pub const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
     /// The API server as a client of its own API.
     pub const APISERVER: &str = "system:apiserver";
+    /// A server while it evaluates the health of the cluster. The default audit policy leaves its reads out.
+    pub const STATUS: &str = "system:kontiki-status";
 }
 
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";

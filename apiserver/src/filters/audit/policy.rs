@@ -112,11 +112,12 @@ struct Resources {
     names: Vec<String>,
 }
 
-/// Records the metadata of every request once, except for health checks and metrics.
+/// Records the metadata of every request once, except for health checks, metrics and the reads of the status.
 const DEFAULT: &str = r#"{
     "apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": ["RequestReceived"],
     "rules": [
         {"level": "None", "nonResourceURLs": ["/healthz*", "/livez*", "/readyz*", "/metrics*"]},
+        {"level": "None", "users": ["system:kontiki-status"], "userGroups": ["system:masters"], "verbs": ["get", "list"]},
         {"level": "Metadata"}
     ]
 }"#;
@@ -333,5 +334,9 @@ mod tests {
         assert_eq!(level("get /readyz/etcd"), Level::None);
         assert_eq!(level("get /version"), Level::Metadata);
         assert_eq!(level("get default - secrets a"), Level::Metadata);
+        let status = UserInfo::authenticated(access::users::STATUS, &[access::groups::MASTERS]);
+        let level = |text: &str| policy.decide(&status, &request(text)).level;
+        assert_eq!(level("get default - secrets a"), Level::None);
+        assert_eq!(level("delete default - secrets a"), Level::Metadata);
     }
 }
