@@ -266,11 +266,13 @@ fn retained_claims_are_not_deleted() {
 #[test]
 fn a_set_that_adopts_pods_spares_their_claims_and_replaces_them() {
     let spec = json!({"replicas": 1, "volumeClaimTemplates": [{}], "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}});
+    let ready =
+        |head| [object(head, json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}))];
     let (set, daemon) = ([object("statefulsets/db s", json!({"spec": spec}))], [plain("daemonsets/d d")]);
     let left = [object("pods/d-a p", json!({"metadata": {"labels": {"pod-template-generation": "1"}}}))];
     for way in [Way::Restore, Way::Undelete] {
-        run(way, "statefulsets/db", &set, &[plain("pods/db-0 p")]).is(&["+"]);
-        run(way, "statefulsets/db", &set, &[plain("pods/db-1 p")])
+        run(way, "statefulsets/db", &set, &ready("pods/db-0 p")).is(&["+"]);
+        run(way, "statefulsets/db", &set, &ready("pods/db-1 p"))
             .is(&["+", "! statefulsets/db adopts more pods"])
             .has("statefulsets/db", "/spec/persistentVolumeClaimRetentionPolicy/whenScaled", json!("Retain"));
         run(way, "daemonsets/d", &daemon, &left).has(
