@@ -203,8 +203,7 @@ impl Past {
             tokio::time::sleep(LOOK_PAUSE).await;
             applied.mark_unchanged();
             let is_full = self.look().0.changed_bytes >= WRITE_BYTES;
-            if (is_full || tidied.elapsed() >= age)
-                && writing.as_ref().is_none_or(|task| task.is_finished())
+            if (is_full || tidied.elapsed() >= age) && writing.as_ref().is_none_or(|task| task.is_finished())
             {
                 let past = self.clone();
                 writing = Some(tokio::task::spawn_blocking(move || past.write()));
