@@ -26,10 +26,14 @@ for number in 1 2 3 4; do
 done
 moment=$(date -u +%FT%T.%NZ)
 objects() { kubectl get secret/key configmap/large-{1,2,3,4} -o 'jsonpath={range .items[*]}{.metadata.uid}{.data}{end}' | cksum; }
-before=$(objects)
+key() { kubectl get secret/key -o "jsonpath=$1"; }
+data=$(key '{.data}') uid=$(key '{.metadata.uid}')
 remove secret/key
 shows '*+ secrets/key*' admin restore secret/key --at "$moment"
-[ "$(objects)" = "$before" ]
+[ "$(key '{.data}')" = "$data" ]
+# With its earlier uid, the tokens that were bound to it would be valid again.
+[ "$(key '{.metadata.uid}')" != "$uid" ]
+before=$(objects)
 
 admin backup export-keys "$FOLDER/keys"
 elsewhere backup verify --boot --keys keys $place
