@@ -3,7 +3,6 @@
 //! A value that the cluster has assigned is replaced. One that the user has chosen is probably configured elsewhere, so the user
 //! decides which Service gets it.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use api_objects::tree::{at, carry_over, list_at, list_at_mut, remove, set, str_at, strings_at};
@@ -12,6 +11,7 @@ use kinds::core::service::allocation::held;
 use kinds::networking::service_cidr;
 use mvcc::Key;
 
+use crate::lookups::Balancers;
 use crate::state::{ADDRESSES, NODES, SERVICES, State, is_chosen, shown};
 use crate::{Decision, Draft, Planner, Refusal, Request, Way};
 
@@ -22,15 +22,6 @@ const SEARCHED_MAX: usize = 1 << 16;
 const SEARCHED_PORT_MIN: u16 = 10_257;
 /// The port of WireGuard between the nodes.
 const TUNNEL_PORT: u16 = 51_820;
-
-/// The present addresses of load balancers.
-#[derive(Default)]
-pub(crate) struct Balancers {
-    /// The addresses of the nodes, which Services with different ports share.
-    of_nodes: Vec<String>,
-    /// The Services at each address, with their ports.
-    holders: BTreeMap<String, Vec<(Key, Vec<i64>)>>,
-}
 
 impl Balancers {
     fn of(now: State<'_>) -> Self {

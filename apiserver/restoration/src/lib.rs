@@ -4,6 +4,7 @@
 //!
 //! | Module | Decides |
 //! |---|---|
+//! | `sequence` | the order of the rules |
 //! | `selection`, `records` | which objects are written, deleted, left out, or left to their controllers |
 //! | `versions` | the version and the fields of a custom resource |
 //! | `owners` | the references to owners, and what becomes of the dependents of an object that goes |
@@ -21,12 +22,14 @@ mod clusters;
 mod credentials;
 mod dependencies;
 mod lives;
+mod lookups;
 mod owners;
 mod permissions;
 mod records;
 mod rollouts;
 mod runs;
 mod selection;
+mod sequence;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -154,12 +157,12 @@ struct Planner<'a> {
     uids: BTreeMap<Key, String>,
     /// Warnings that hold only if their object is written in the end.
     remarks: BTreeMap<Key, Vec<String>>,
-    definitions: versions::Definitions,
-    owner_kinds: owners::OwnerKinds,
+    definitions: lookups::Definitions,
+    owner_kinds: lookups::OwnerKinds,
     /// The addresses and node ports that the plan has assigned.
     assigned: BTreeSet<String>,
     /// Read when the first Service with a load balancer returns.
-    balancers: Option<addresses::Balancers>,
+    balancers: Option<lookups::Balancers>,
     /// The pods of the namespace by the names of the ConfigMaps and Secrets that they use. Read when the first of those changes.
     readers: Option<BTreeMap<String, BTreeSet<Key>>>,
 }
@@ -179,71 +182,7 @@ struct Obstacle {
     fix: String,
 }
 
-impl<'a> Planner<'a> {
-    fn new(request: Request<'a>) -> Self {
-        Self {
-            request,
-            plan: Plan::default(),
-            is_copy: records::needs_confinement(request),
-            uids: BTreeMap::new(),
-            remarks: BTreeMap::new(),
-            definitions: versions::Definitions::default(),
-            owner_kinds: owners::OwnerKinds::default(),
-            assigned: BTreeSet::new(),
-            balancers: None,
-            readers: None,
-        }
-    }
-
-    fn adapt(&mut self, key: &Key) -> Result<(), Refusal> {
-        let Some(earlier) = self.after(key) else { return Ok(()) };
-        let mut draft = self.draft(key, &earlier);
-        self.confine(&mut draft);
-        self.keep_owners(&mut draft, &earlier);
-        self.keep_revoked(&mut draft, &earlier);
-        self.assign_addresses(&mut draft, &earlier)?;
-        self.limit_runs(&mut draft, &earlier);
-        self.spare_claims(&draft, &earlier);
-        self.spare_adopted_claims(&mut draft);
-        self.outdate_adopted_pods(&mut draft);
-        self.keep_default_class(&mut draft);
-        self.check_definition(&mut draft)?;
-        if self.request.way == Way::Restore && !lives::count_generation(&mut draft) {
-            self.plan.decisions.remove(key);
-            return Ok(());
-        }
-        let is_as_it_was = self.plan.decisions[key] == Decision::Write(None) && draft.object == earlier;
-        self.plan.decisions.insert(key.clone(), Decision::Write((!is_as_it_was).then_some(draft.object)));
-        Ok(())
-    }
-
-    /// Adds the warnings that depend on all decisions.
-    fn announce(&mut self) {
-        for key in Vec::from_iter(self.plan.decisions.keys().cloned()) {
-            self.announce_permissions(&key);
-            self.announce_lost_claims(&key);
-            self.announce_releases(&key);
-            self.announce_dependencies(&key);
-            self.announce_readers(&key);
-        }
-        for key in self.request.keys {
-            if !self.plan.decisions.contains_key(key) {
-                self.announce_dependencies(key);
-            }
-            self.announce_rollout(key);
-        }
-    }
-
-    fn finish(mut self) -> Plan {
-        for (key, texts) in std::mem::take(&mut self.remarks) {
-            if self.is_written(&key) {
-                texts.into_iter().for_each(|text| self.warn(&key, text));
-            }
-        }
-        self.plan.warnings.sort_by(|one, other| one.key.cmp(&other.key));
-        self.plan
-    }
-
+impl Planner<'_> {
     fn warn(&mut self, key: &Key, text: impl Into<String>) {
         self.plan.warnings.push(Warning { key: key.clone(), text: text.into() });
     }

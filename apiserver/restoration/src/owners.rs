@@ -1,34 +1,15 @@
 //! Keeps the garbage collector from deleting what comes back, and announces what it deletes because an owner goes.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use api_objects::tree::{at, list_at, remove, set, str_at};
 use json_tree::Value;
 use mvcc::Key;
 
+use crate::lookups::OwnerKind;
 use crate::selection::DERIVED;
 use crate::state::{DEFINITIONS, JOBS, PODS, REPLICA_SETS, controller, is_ending, shown};
 use crate::{Decision, Draft, Planner, Request, Way};
 
 const REFERENCES: &str = "metadata.ownerReferences";
-
-/// The kinds that references have named, by API version and kind.
-#[derive(Default)]
-pub(crate) struct OwnerKinds(BTreeMap<(String, String), OwnerKind>);
-
-#[derive(Clone)]
-enum OwnerKind {
-    Stored {
-        resource: Arc<str>,
-        is_namespaced: bool,
-        /// The version of the reference if that is served, or else another one.
-        api_version: String,
-    },
-    /// Another API server has the objects, so nothing is known about them.
-    Aggregated,
-    Gone,
-}
 
 impl Planner<'_> {
     /// The owner that a reference names, if it exists once the plan is written.

@@ -1,7 +1,7 @@
 //! Gives a custom resource a version and fields that its present definition has. One stored object in an unknown version makes
 //! its whole kind unreadable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_objects::tree::{at, list_at, list_at_mut, remove, set, str_at, strings_at};
@@ -10,23 +10,12 @@ use kinds::Strategy as _;
 use kinds::apiextensions::{CustomStrategy, Definition, DefinitionLoader};
 use mvcc::Key;
 
+use crate::lookups::Defined;
 use crate::state::{DEFINITIONS, arguments, shown};
 use crate::{Draft, Obstacle, Planner, Refusal, Request, Way};
 
 /// The number of fields that a warning names.
 const FIELDS_MAX: usize = 5;
-
-/// The present definitions that were needed, by their names.
-#[derive(Default)]
-pub(crate) struct Definitions(BTreeMap<Arc<str>, Option<Arc<Defined>>>);
-
-/// A definition whose kind is served.
-pub(crate) struct Defined {
-    pub(crate) definition: Arc<Definition>,
-    stored_versions: Vec<String>,
-    /// Whether it is known to be as it was, so that it still accepts its earlier objects.
-    is_unchanged: bool,
-}
 
 pub(crate) fn is_custom(resource: &str) -> bool {
     kinds::all().iter().all(|strategy| strategy.resource().stored_as != resource)

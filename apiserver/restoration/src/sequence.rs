@@ -1,0 +1,74 @@
+//! The order in which the rules are applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mvcc::Key;
+
+use crate::lookups::{Definitions, OwnerKinds};
+use crate::{Decision, Plan, Planner, Refusal, Request, Way, lives, records};
+
+impl<'a> Planner<'a> {
+    pub(crate) fn new(request: Request<'a>) -> Self {
+        Self {
+            request,
+            plan: Plan::default(),
+            is_copy: records::needs_confinement(request),
+            uids: BTreeMap::new(),
+            remarks: BTreeMap::new(),
+            definitions: Definitions::default(),
+            owner_kinds: OwnerKinds::default(),
+            assigned: BTreeSet::new(),
+            balancers: None,
+            readers: None,
+        }
+    }
+
+    pub(crate) fn adapt(&mut self, key: &Key) -> Result<(), Refusal> {
+        let Some(earlier) = self.after(key) else { return Ok(()) };
+        let mut draft = self.draft(key, &earlier);
+        self.confine(&mut draft);
+        self.keep_owners(&mut draft, &earlier);
+        self.keep_revoked(&mut draft, &earlier);
+        self.assign_addresses(&mut draft, &earlier)?;
+        self.limit_runs(&mut draft, &earlier);
+        self.spare_claims(&draft, &earlier);
+        self.spare_adopted_claims(&mut draft);
+        self.outdate_adopted_pods(&mut draft);
+        self.keep_default_class(&mut draft);
+        self.check_definition(&mut draft)?;
+        if self.request.way == Way::Restore && !lives::count_generation(&mut draft) {
+            self.plan.decisions.remove(key);
+            return Ok(());
+        }
+        let is_as_it_was = self.plan.decisions[key] == Decision::Write(None) && draft.object == earlier;
+        self.plan.decisions.insert(key.clone(), Decision::Write((!is_as_it_was).then_some(draft.object)));
+        Ok(())
+    }
+
+    /// Adds the warnings that depend on all decisions.
+    pub(crate) fn announce(&mut self) {
+        for key in Vec::from_iter(self.plan.decisions.keys().cloned()) {
+            self.announce_permissions(&key);
+            self.announce_lost_claims(&key);
+            self.announce_releases(&key);
+            self.announce_dependencies(&key);
+            self.announce_readers(&key);
+        }
+        for key in self.request.keys {
+            if !self.plan.decisions.contains_key(key) {
+                self.announce_dependencies(key);
+            }
+            self.announce_rollout(key);
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> Plan {
+        for (key, texts) in std::mem::take(&mut self.remarks) {
+            if self.is_written(&key) {
+                texts.into_iter().for_each(|text| self.warn(&key, text));
+            }
+        }
+        self.plan.warnings.sort_by(|one, other| one.key.cmp(&other.key));
+        self.plan
+    }
+}
