@@ -106,7 +106,10 @@ impl Storage {
             );
             server.finding(Name::DiskSlow, format!("the disk of {server} is slow: {how}"), fix)
         };
-        let vitals = store.vitals().recent_disk();
+        let mut vitals = store.vitals().recent_disk();
+        // The finding about the full disk names this, and has the right advice.
+        let no_space = io::Error::from(nix::errno::Errno::ENOSPC).to_string();
+        vitals.failure.take_if(|failure| failure.contains(&no_space) && store.full_disk().is_some());
         if let Some(pending) = vitals.pending.filter(|pending| *pending >= SYNC_WAIT_MAX) {
             return Some(slow(format!("a sync has not ended for {} s", pending.as_secs())));
         }
