@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// The crates of this project, as targets of log messages. A filter matches the beginning of a target, so `kontiki` also selects
 /// the crates in `ops/`, whose names begin with it.
-const OWN: [&str; 25] = [
+const OWN: [&str; 26] = [
     "kontiki",
     "access",
     "acme",
@@ -33,6 +33,7 @@ const OWN: [&str; 25] = [
     "panics",
     "process_metrics",
     "raft_store",
+    "restoration",
     "runtime",
     "schema",
     "values",

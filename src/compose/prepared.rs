@@ -63,15 +63,13 @@ impl Prepared {
         let identity = identity(&config, &cluster);
         let material = material(&config, &identity)?;
         check_node_name(&config, peers.as_ref(), &material).await?;
-        let peers = match (peers, &config.data_dir) {
-            (Some(peers), Some(dir)) => Some(Peers::load(dir, peers)?),
-            _ => None,
-        };
+        let peers =
+            peers.zip(config.data_dir.as_ref()).map(|(peers, dir)| Peers::load(dir, peers)).transpose()?;
         let store = open_store(config.data_dir.as_deref(), peers.as_ref()).await?;
         let moved_from = compare(&config, inventory.as_ref(), &store, &cluster)?;
         let access = std::mem::take(&mut config.access);
-        let read =
-            |dir| sealing::keys(dir, &store, config.extras.holder.as_ref(), config.accept_unreadable_secrets);
+        let holder = config.extras.holder.as_ref();
+        let read = |dir| sealing::keys(dir, &store, holder, config.accept_unreadable_secrets);
         let keys = config.data_dir.as_deref().map(read).transpose()?;
         let keyring = keys
             .as_ref()

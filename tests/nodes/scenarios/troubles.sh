@@ -117,7 +117,7 @@ provoke_class() {
 repair_class() { discard pod/classless pvc/classless; }
 
 provoke_provisioner() {
-    apply storage.k8s.io/v1 StorageClass orphan 'provisioner: example.com/nobody'
+    apply storage.k8s.io/v1 StorageClass orphan 'provisioner: example.com/absent'
     claim unprovided 'storageClassName: orphan'
 }
 repair_provisioner() { discard pvc unprovided; }

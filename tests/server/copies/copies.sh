@@ -173,7 +173,8 @@ for pair in "original copy $old_token" "copy original $new_token"; do
         as_token "$own" "$credential" >/dev/null
         fails Unauthorized as_token "$other" "$credential"
     done
-    fails 'Unauthorized\|must be logged in\|tls: ' kubectl --kubeconfig "$own.kubeconfig" --server "$(url "$other")" --insecure-skip-tls-verify get --raw /api/v1/namespaces
+    # kubectl can notice the closed connection before the alert of TLS.
+    eventually fails 'Unauthorized\|must be logged in\|tls: ' kubectl --kubeconfig "$own.kubeconfig" --server "$(url "$other")" --insecure-skip-tls-verify get --raw /api/v1/namespaces
     fails 'token\|another cluster' timeout 60 "$KONTIKI" server --no-agent --port 0 --peer-port 0 --bind 127.0.0.1 --advertise-address 127.0.0.1 \
         --data-dir "joining-$own" --kubeconfig joining --join "$(url "$other")" --token-file "$own/server/join-token"
 done
