@@ -66,7 +66,8 @@ healthy=$(archived)
 member false
 shows 'false false' probe
 report=$(admin restore statefulset/db --at "$healthy")
-$(grep -o 'kubectl delete pod -n default db-0$' <<<"$report")
+advice=$(grep -o 'kubectl delete pod -n default db-0$' <<<"$report")
+$advice
 shows 'true true' probe
 remove statefulset db
 
