@@ -118,12 +118,17 @@ impl Planner<'_> {
                     continue;
                 };
                 let is_derived = DERIVED.contains(&&*key.resource) && &*key.resource != JOBS;
-                let earlier = then.get(key).filter(|_| then.uid(key) == now.uid(key));
+                // One that was created again since then stands for the earlier one. An undeleted claim even has its data.
+                let earlier = then.get(key).filter(|_| !is_derived || then.uid(key) == now.uid(key));
                 // The object was adopted since then, so it gets its earlier owners back.
                 if let Some(earlier) = earlier.filter(|then| !is_derived || !self.is_orphan(key, then)) {
                     let mut draft = Draft { key, object: present, present: None, is_continued: true };
                     self.keep_owners(&mut draft, &earlier);
                     self.plan.decisions.insert(key.clone(), Decision::Write(Some(draft.object)));
+                    if then.uid(key) != now.uid(key) {
+                        self.uids.insert(key.clone(), entry.object.uid.to_string());
+                        self.warn(key, "was created again since then; it keeps its present content, and only gets its earlier owners");
+                    }
                     continue;
                 }
                 if !is_derived {
