@@ -15,8 +15,8 @@ use futures::FutureExt as _;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use runtime::{
-    Cache, Expectations, Key, Metadata, Next, PatchKind, Queue, Reconcile, Severity, Source, View as _,
-    failure,
+    Cache, Expectations, Key, Metadata, Next, OwnerReference, PatchKind, Queue, Reconcile, Severity, Source,
+    View as _, failure,
 };
 
 use self::plan::{Action, Plan, View};
@@ -220,12 +220,15 @@ impl StatefulSets {
                 Action::DeleteEnded { ordinal, .. } if unowned.contains(ordinal) => {}
                 Action::DeleteEnded { name, uid, .. } => ended.push((name.clone(), uid.clone())),
                 Action::Delete { name, uid } => deleted.push((name.clone(), uid.clone())),
-                Action::Own { ordinal, claim, owners } => {
-                    if let Err(error) = self.own(set, claim, json!(owners)).await {
+                Action::Own { ordinal, claim, owners } => match self.own(set, claim, owners).await {
+                    Ok(true) => {}
+                    // The cache is about to get the present set, which is planned for then.
+                    Ok(false) => return Ok(()),
+                    Err(error) => {
                         unowned.insert(*ordinal);
                         failed = Some(error);
                     }
-                }
+                },
                 Action::Label { pod, ordinal } => {
                     failed = self.label(set, pod, *ordinal).await.err().or(failed)
                 }
@@ -306,15 +309,28 @@ impl StatefulSets {
         }
     }
 
-    /// Replaces the owners of a claim, unless it has changed since it was planned.
-    async fn own(&self, set: &Set, claim: &str, owners: Value) -> Result<(), kube::Error> {
-        let namespace = &set.metadata().namespace;
-        let Some(cached) = self.claims.get(&Key::new(namespace.clone(), claim)) else { return Ok(()) };
+    /// Replaces the owners of a claim, unless it has changed since it was planned. Returns false if the set has changed.
+    ///
+    /// A restore replaces a set and the owners of its claims at once, and the cache of claims may learn of that first. With a
+    /// reference to the replaced set, the garbage collector would delete the claim.
+    async fn own(&self, set: &Set, claim: &str, owners: &[OwnerReference]) -> Result<bool, kube::Error> {
+        let (planned, client) = (set.metadata(), &self.control.client);
+        let namespace = &planned.namespace;
+        let Some(cached) = self.claims.get(&Key::new(namespace.clone(), claim)) else { return Ok(true) };
+        if !owners.is_empty() {
+            match client.get_metadata(&resources::STATEFUL_SETS, namespace, &planned.name).await {
+                Ok(live)
+                    if live.metadata.uid == planned.uid && live.metadata.generation == planned.generation => {
+                }
+                Err(error) if !failure::is_not_found(&error) => return Err(error),
+                _ => return Ok(false),
+            }
+        }
         let mut tree = cached.tree.clone();
-        tree["metadata"]["ownerReferences"] = owners;
-        match self.control.client.update(&resources::CLAIMS, (namespace, claim, ""), &tree).await {
+        tree["metadata"]["ownerReferences"] = json!(owners);
+        match client.update(&resources::CLAIMS, (namespace, claim, ""), &tree).await {
             Err(error) if !failure::is_not_found(&error) => Err(error),
-            _ => Ok(()),
+            _ => Ok(true),
         }
     }
 
