@@ -1,9 +1,15 @@
 //! The keys of maps. The process has one copy of each name of a field, so that such a key needs no allocation.
+//!
+//! A key holds its length and its first four bytes. They decide most comparisons without a look at the text.
 
 use std::borrow::{Borrow, Cow};
-use std::hash::BuildHasher as _;
+use std::cmp::Ordering;
+use std::fmt;
+use std::hash::{BuildHasher as _, Hash, Hasher};
 use std::ops::Deref;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
+
+use crate::text::write_str;
 
 /// Number of names that are interned. The built-in kinds have about 1,500 fields, and each also occurs with the prefix `f:`.
 /// Names are never removed, and one that finds no place is allocated like any other key.
@@ -11,43 +17,184 @@ const NAMES_MAX: usize = 8192;
 const NAME_BYTES_MAX: usize = 56;
 /// Number of places that a name may have. It bounds the time of a lookup for any input.
 const PROBES: usize = 6;
+/// Size of the block in which a name is printed. Nearly all names fit.
+const PRINTED_BYTES: usize = 32;
 
-static NAMES: [OnceLock<String>; NAMES_MAX] = [const { OnceLock::new() }; NAMES_MAX];
+static NAMES: [OnceLock<Box<Name>>; NAMES_MAX] = [const { OnceLock::new() }; NAMES_MAX];
+static NO_NAME: Name = Name { text: String::new(), printed: [0; PRINTED_BYTES] };
 
 /// A key of a [`Map`](crate::Map).
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::owned_cow, reason = "the iterators of maps return `&String`")]
-pub struct Key(Cow<'static, String>);
+#[derive(Clone)]
+pub struct Key(Form);
 
-impl Key {
-    pub(crate) const EMPTY: Self = Self(Cow::Owned(String::new()));
+/// A text has the same form for the life of the process. Both forms repeat `length` and `head`, so that a key has 16 bytes.
+#[derive(Clone)]
+enum Form {
+    Interned { length: u16, head: Head, name: &'static Name },
+    Allocated { length: u16, head: Head, text: Arc<String> },
+}
 
-    /// An interned key has no character that JSON escapes.
-    pub(crate) fn is_interned(&self) -> bool {
-        matches!(self.0, Cow::Borrowed(_))
+struct Name {
+    text: String,
+    /// The start of `"text":`. A block of a fixed size is copied without a call.
+    printed: [u8; PRINTED_BYTES],
+}
+
+/// The first four bytes of a key, filled with zeros. The first byte is the lowest.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Head(u32);
+
+impl Head {
+    #[inline]
+    pub(crate) fn of(text: &[u8]) -> Self {
+        Self(u32::from_le_bytes(match *text {
+            [a, b, c, d, ..] => [a, b, c, d],
+            [a, b, c] => [a, b, c, 0],
+            [a, b] => [a, b, 0, 0],
+            [a] => [a, 0, 0, 0],
+            [] => [0; 4],
+        }))
     }
 
-    pub(crate) fn into_string(self) -> String {
-        self.0.into_owned()
+    /// The head of the first name in a path with dots.
+    #[inline]
+    pub(crate) fn of_path(path: &[u8]) -> Self {
+        let Self(bytes) = Self::of(path);
+        let others = bytes ^ u32::from_le_bytes([b'.'; 4]);
+        // The lowest bit that is set is the top bit of the first dot.
+        match others.wrapping_sub(0x0101_0101) & !others & 0x8080_8080 {
+            0 => Self(bytes),
+            dots => Self(bytes & ((1 << (dots.trailing_zeros() - 7)) - 1)),
+        }
+    }
+
+    /// The bit that stands for this head in the filter of a map.
+    #[inline]
+    pub(crate) fn bit(self) -> u32 {
+        1 << (self.0.wrapping_mul(0x9e37_79b1) >> 27)
     }
 }
 
+impl Key {
+    /// The key of a free place in a map. It is never compared or printed.
+    pub(crate) const NONE: Self = Self(Form::Interned { length: 0, head: Head(0), name: &NO_NAME });
+
+    /// Appends the key as a string of JSON, and a colon.
+    #[inline]
+    pub fn write(&self, out: &mut Vec<u8>) {
+        match self.0 {
+            Form::Interned { length, name, .. } if usize::from(length) + 3 <= PRINTED_BYTES => {
+                let end = out.len() + usize::from(length) + 3;
+                out.extend_from_slice(&name.printed);
+                out.truncate(end);
+            }
+            _ => {
+                write_str(self, out);
+                out.push(b':');
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn head(&self) -> Head {
+        let (Form::Interned { head, .. } | Form::Allocated { head, .. }) = self.0;
+        head
+    }
+
+    /// Whether the key is `text`, which has the same head.
+    #[inline]
+    pub(crate) fn continues_as(&self, text: &[u8]) -> bool {
+        let (Form::Interned { length, .. } | Form::Allocated { length, .. }) = self.0;
+        length == short_length(text) && same_after_head(self.as_bytes(), text)
+    }
+
+    /// The length of the key, if it is the first name in a path with dots. That name has the same head.
+    #[inline]
+    pub(crate) fn length_in(&self, path: &[u8]) -> Option<usize> {
+        match &self.0 {
+            // The only interned name with a dot starts with it, and so has another head.
+            Form::Interned { length, name, .. } => {
+                let (first, rest) = path.split_at_checked(usize::from(*length))?;
+                let is_whole = matches!(rest, [] | [b'.', ..]);
+                (is_whole && same_after_head(name.text.as_bytes(), first)).then_some(first.len())
+            }
+            Form::Allocated { text, .. } => is_first_name(text.as_bytes(), path).then_some(text.len()),
+        }
+    }
+
+    pub(crate) fn into_string(self) -> String {
+        match self.0 {
+            Form::Interned { name, .. } => name.text.clone(),
+            Form::Allocated { text, .. } => Arc::unwrap_or_clone(text),
+        }
+    }
+
+    fn allocated(text: String) -> Self {
+        let (length, head) = (short_length(text.as_bytes()), Head::of(text.as_bytes()));
+        Self(Form::Allocated { length, head, text: Arc::new(text) })
+    }
+}
+
+#[inline]
+fn short_length(text: &[u8]) -> u16 {
+    u16::try_from(text.len()).unwrap_or(u16::MAX)
+}
+
+/// Whether two texts with the same head are equal. Names are too short for a call of `memcmp` to pay.
+#[inline]
+fn same_after_head(one: &[u8], other: &[u8]) -> bool {
+    one.len() == other.len()
+        && match one.len() {
+            0..=4 => true,
+            5..=8 => one.last_chunk::<4>() == other.last_chunk(),
+            9..=12 => one.last_chunk::<8>() == other.last_chunk(),
+            length => {
+                let word = |text: &[u8], at: usize| text[at..].first_chunk::<8>().copied();
+                let mut at = 4;
+                while at + 8 < length && word(one, at) == word(other, at) {
+                    at += 8;
+                }
+                at + 8 >= length && one.last_chunk::<8>() == other.last_chunk()
+            }
+        }
+}
+
+#[cold]
+fn is_first_name(name: &[u8], path: &[u8]) -> bool {
+    path.split(|byte| *byte == b'.').next() == Some(name)
+}
+
+#[inline]
 fn interned(text: &str) -> Option<Key> {
-    if text.len() > NAME_BYTES_MAX {
+    let bytes = text.as_bytes();
+    if bytes.len() > NAME_BYTES_MAX {
         return None;
     }
-    let first = foldhash::fast::FixedState::default().hash_one(text) as usize % (NAMES_MAX - PROBES);
-    for place in &NAMES[first..first + PROBES] {
-        let name = match place.get() {
+    let mut hasher = foldhash::fast::FixedState::default().build_hasher();
+    hasher.write(bytes);
+    let (first, head) = (hasher.finish() as usize % NAMES_MAX, Head::of(bytes));
+    for probe in 0..PROBES {
+        let place = &NAMES[(first + probe) % NAMES_MAX];
+        let name: &'static Name = match place.get() {
             Some(name) => name,
-            None if is_field_name(text) => place.get_or_init(|| text.to_owned()),
-            None => return None,
+            None => fill(place, text)?,
         };
-        if name == text {
-            return Some(Key(Cow::Borrowed(name)));
+        if Head::of(name.text.as_bytes()) == head && same_after_head(name.text.as_bytes(), bytes) {
+            return Some(Key(Form::Interned { length: short_length(bytes), head, name }));
         }
     }
     None
+}
+
+/// Puts the name of a field into a free place, and returns the name that got the place.
+#[inline(never)]
+fn fill(place: &'static OnceLock<Box<Name>>, text: &str) -> Option<&'static Name> {
+    let name = || {
+        let mut printed = [0; PRINTED_BYTES];
+        printed.iter_mut().zip(format!("\"{text}\":").bytes()).for_each(|(place, byte)| *place = byte);
+        Box::new(Name { text: text.to_owned(), printed })
+    };
+    is_field_name(text).then(|| &**place.get_or_init(name))
 }
 
 /// Keys with digits or punctuation are mostly data, such as uids and names of files, and would fill the table.
@@ -58,25 +205,37 @@ fn is_field_name(text: &str) -> bool {
 
 impl From<&str> for Key {
     fn from(text: &str) -> Self {
-        interned(text).unwrap_or_else(|| Self(Cow::Owned(text.to_owned())))
+        interned(text).unwrap_or_else(|| Self::allocated(text.to_owned()))
     }
 }
 
 impl From<String> for Key {
     fn from(text: String) -> Self {
-        interned(&text).unwrap_or(Self(Cow::Owned(text)))
+        interned(&text).unwrap_or_else(|| Self::allocated(text))
     }
 }
 
 impl From<&String> for Key {
+    #[inline]
     fn from(text: &String) -> Self {
         text.as_str().into()
     }
 }
 
 impl From<Cow<'_, str>> for Key {
+    #[inline]
     fn from(text: Cow<'_, str>) -> Self {
-        interned(&text).unwrap_or_else(|| Self(Cow::Owned(text.into_owned())))
+        match text {
+            Cow::Borrowed(text) => text.into(),
+            Cow::Owned(text) => text.into(),
+        }
+    }
+}
+
+impl From<&Key> for Key {
+    #[inline]
+    fn from(key: &Key) -> Self {
+        key.clone()
     }
 }
 
@@ -85,7 +244,10 @@ impl Deref for Key {
 
     #[inline]
     fn deref(&self) -> &String {
-        &self.0
+        match &self.0 {
+            Form::Interned { name, .. } => &name.text,
+            Form::Allocated { text, .. } => text,
+        }
     }
 }
 
@@ -95,13 +257,67 @@ impl Borrow<str> for Key {
     }
 }
 
+impl PartialEq for Key {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        match (&self.0, &other.0) {
+            (Form::Interned { name: one, .. }, Form::Interned { name: other, .. }) => {
+                std::ptr::eq(*one, *other)
+            }
+            (Form::Allocated { text: one, .. }, Form::Allocated { text: other, .. }) => one == other,
+            _ => false,
+        }
+    }
+}
+
+impl Eq for Key {}
+
+impl Ord for Key {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.head().0.swap_bytes().cmp(&other.head().0.swap_bytes()).then_with(|| {
+            let (one, other): (&String, &String) = (self, other);
+            if std::ptr::eq(one, other) { Ordering::Equal } else { one.cmp(other) }
+        })
+    }
+}
+
+impl PartialOrd for Key {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Hash for Key {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.as_str().hash(state);
+    }
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self.as_str(), formatter)
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.pad(self)
+    }
+}
+
 #[test]
 fn names_are_interned_until_the_table_is_full() {
+    let is_interned = |key: &Key| matches!(key.0, Form::Interned { .. });
     assert!(std::ptr::eq::<String>(&*Key::from("f:metadata"), &*Key::from("f:metadata".to_owned())));
-    assert!(["pod-1", "a\"b", &"a".repeat(100)].into_iter().all(|text| !Key::from(text).is_interned()));
+    assert!(["pod-1", "a\"b", &"a".repeat(100)].into_iter().all(|text| !is_interned(&text.into())));
     let name =
         |number: usize| String::from_iter(number.to_string().bytes().map(|digit| char::from(digit + 49)));
     let keys: Vec<Key> = (0..3 * NAMES_MAX).map(|number| name(number).into()).collect();
-    assert!(keys.iter().enumerate().all(|(number, key)| **key == name(number)));
-    assert!((NAMES_MAX / 2..NAMES_MAX).contains(&keys.iter().filter(|key| key.is_interned()).count()));
+    assert!(
+        keys.iter().enumerate().all(|(number, key)| **key == name(number) && *key == name(number).into())
+    );
+    assert!((NAMES_MAX / 2..NAMES_MAX).contains(&keys.iter().filter(|key| is_interned(key)).count()));
+    assert_eq!(size_of::<Key>(), 16);
 }

@@ -1,45 +1,110 @@
-//! Writes a tree as JSON.
+//! Writes a tree as JSON, in the same text as `serde_json` does. A map that has its text is copied.
 
 use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-use crate::{Map, Value};
+use crate::text::write_str;
+use crate::{Key, Map, Members, Outline, Value};
+
+/// Appends parts of a tree to a text, and notes what they contain. `level` is the number of maps and lists around a value.
+pub struct Printer<'a> {
+    /// The text.
+    pub out: &'a mut Vec<u8>,
+    /// What has been printed.
+    pub outline: Outline,
+}
 
 impl Value {
-    /// Appends the same text as `serde_json` writes, without searching the names of fields for characters to escape.
+    /// Appends the JSON of the value.
     pub fn write(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Array(items) if !items.is_empty() => {
-                for (at, item) in items.iter().enumerate() {
-                    out.push(if at == 0 { b'[' } else { b',' });
-                    item.write(out);
-                }
-                out.push(b']');
-            }
-            Self::Object(members) if members.is_empty() => out.extend_from_slice(b"{}"),
-            Self::Object(members) if !members.few().is_empty() => {
-                for (at, (key, value)) in members.few().iter().enumerate() {
-                    out.push(if at == 0 { b'{' } else { b',' });
-                    if key.is_interned() {
-                        out.push(b'"');
-                        out.extend_from_slice(key.as_bytes());
-                        out.push(b'"');
-                    } else {
-                        write(key.as_str(), out);
-                    }
-                    out.push(b':');
-                    value.write(out);
-                }
-                out.push(b'}');
-            }
-            other => write(other, out),
-        }
+        Printer::new(out).value(self, 0);
     }
 }
 
-fn write(value: impl Serialize, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, &value).expect("writing into memory does not fail");
+impl Map {
+    /// Appends the JSON of the map.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        Printer::new(out).map(self, 0);
+    }
+}
+
+impl<'a> Printer<'a> {
+    /// A printer that has printed nothing.
+    #[inline]
+    pub fn new(out: &'a mut Vec<u8>) -> Self {
+        Self { out, outline: Outline::default() }
+    }
+
+    /// Prints a key, a colon and a value.
+    pub fn member(&mut self, key: &Key, value: &Value, level: usize) {
+        key.write(self.out);
+        self.value(value, level);
+    }
+
+    #[inline]
+    fn value(&mut self, value: &Value, level: usize) {
+        match value {
+            Value::String(text) => write_str(text, self.out),
+            Value::Object(members) => self.map(members, level),
+            Value::Array(items) => self.list(items, level),
+            other => self.scalar(other),
+        }
+    }
+
+    #[inline(never)]
+    fn scalar(&mut self, value: &Value) {
+        match value {
+            Value::Number(number) => {
+                serde_json::to_writer(&mut *self.out, number).expect("writing into memory does not fail");
+            }
+            Value::Bool(true) => self.out.extend_from_slice(b"true"),
+            Value::Bool(false) => self.out.extend_from_slice(b"false"),
+            _ => self.out.extend_from_slice(b"null"),
+        }
+    }
+
+    #[inline(never)]
+    fn list(&mut self, items: &[Value], level: usize) {
+        self.outline.depth = self.outline.depth.max(level + 1);
+        self.outline.has_empty_list |= items.is_empty();
+        self.out.push(b'[');
+        for (at, item) in items.iter().enumerate() {
+            if at > 0 {
+                self.out.push(b',');
+            }
+            self.value(item, level + 1);
+        }
+        self.out.push(b']');
+    }
+
+    #[inline(never)]
+    fn map(&mut self, map: &Map, level: usize) {
+        if let (Some(text), Some(own)) = (map.text(), map.outline()) {
+            self.outline.depth = self.outline.depth.max(level + own.depth);
+            self.outline.has_empty_list |= own.has_empty_list;
+            return self.out.extend_from_slice(text);
+        }
+        self.outline.depth = self.outline.depth.max(level + 1);
+        let mut before = b'{';
+        match map.members() {
+            members if members.len() == 0 => self.out.push(before),
+            Members::Few(members) => {
+                for (key, value) in members {
+                    self.out.push(std::mem::replace(&mut before, b','));
+                    key.write(self.out);
+                    self.value(value, level + 1);
+                }
+            }
+            members @ Members::Many(_) => {
+                for (key, value) in members {
+                    self.out.push(std::mem::replace(&mut before, b','));
+                    self.member(key, value, level + 1);
+                }
+            }
+        }
+        self.out.push(b'}');
+    }
 }
 
 impl Serialize for Value {
@@ -64,7 +129,11 @@ impl Serialize for Map {
 /// `{:#}` indents.
 impl fmt::Display for Value {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let print = if formatter.alternate() { serde_json::to_string_pretty } else { serde_json::to_string };
-        formatter.write_str(&print(self).map_err(|_| fmt::Error)?)
+        if formatter.alternate() {
+            return formatter.write_str(&serde_json::to_string_pretty(self).map_err(|_| fmt::Error)?);
+        }
+        let mut text = Vec::with_capacity(128);
+        self.write(&mut text);
+        formatter.write_str(std::str::from_utf8(&text).map_err(|_| fmt::Error)?)
     }
 }

@@ -1,11 +1,20 @@
-//! Builds a tree from a parser. The members of all open maps wait on one stack, so that each map is allocated once, in its size.
+//! Builds a tree from a text. What this crate has printed takes the short way through its own parser, and `serde_json` parses the rest.
+//!
+//! With a parser of `serde`, the members of all open maps wait on one stack, so that each map is allocated once, in its size.
 
 use std::fmt;
 
+use bytes::Bytes;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use crate::value::map::Member;
+use crate::value::map::lazy::{lazy_tree, whole_tree};
 use crate::{Key, Map, Value};
+
+/// The levels that `serde_json` reads.
+const DEPTH_MAX: usize = 127;
+/// The levels of a text that the caller has printed. It may put a few around a tree, and check the depth afterwards.
+const PRINTED_DEPTH_MAX: usize = 4 * DEPTH_MAX;
 
 /// Parses JSON with up to 127 levels.
 ///
@@ -13,7 +22,35 @@ use crate::{Key, Map, Value};
 /// The text is not JSON, or has more levels.
 pub fn parse(text: &[u8]) -> serde_json::Result<Value> {
     // One check of the whole text is faster than one for each string.
-    serde_json::from_str(std::str::from_utf8(text).map_err(Error::custom)?)
+    let text = std::str::from_utf8(text).map_err(Error::custom)?;
+    whole_tree(text, DEPTH_MAX).map_or_else(|| serde_json::from_str(text), Ok)
+}
+
+/// Like [`parse`], but a map that is in the form in which it would be printed keeps its text, and parses its members at the first
+/// access. Each such map keeps the whole text in memory. The text is copied if it has other owners.
+///
+/// # Errors
+/// Those of [`parse`]. The whole text is checked at once.
+pub fn parse_lazily(text: Bytes) -> serde_json::Result<Value> {
+    parse_lazily_within(text, DEPTH_MAX)
+}
+
+fn parse_lazily_within(text: Bytes, depth_max: usize) -> serde_json::Result<Value> {
+    let text = String::from_utf8(text.into()).map_err(Error::custom)?;
+    lazy_tree(text, depth_max).or_else(|text| serde_json::from_str(&text))
+}
+
+impl Map {
+    /// [`parse_lazily`] for a map that the caller has printed.
+    ///
+    /// # Panics
+    /// The text is not the JSON of a map, or has more than 500 levels.
+    pub fn from_text(text: Bytes) -> Self {
+        match parse_lazily_within(text, PRINTED_DEPTH_MAX) {
+            Ok(Value::Object(members)) => members,
+            other => panic!("the text is no map: {:?}", other.err()),
+        }
+    }
 }
 
 impl<'de> Deserialize<'de> for Value {

@@ -26,6 +26,17 @@ impl Value {
         index.find_mut(self)
     }
 
+    /// The value at a path of keys with dots between them, such as `spec.nodeName`.
+    pub fn at(&self, path: &str) -> Option<&Value> {
+        // The path is not split: the key that matches tells where the next name starts.
+        let (mut parent, mut path) = (self, path.as_bytes());
+        loop {
+            let (value, length) = parent.as_object()?.get_first_of(path)?;
+            let Some(rest) = path.get(length + 1..) else { return Some(value) };
+            (parent, path) = (value, rest);
+        }
+    }
+
     /// The value at a JSON pointer (RFC 6901).
     pub fn pointer(&self, pointer: &str) -> Option<&Value> {
         steps(pointer)?.try_fold(self, |parent, step| match parent {

@@ -1,31 +1,31 @@
 //! A JSON object: members in the order of their keys, which clones share until one of them changes.
 
+mod few;
 pub(crate) mod iter;
+pub(crate) mod lazy;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use crate::{Iter, IterMut, Key, Value};
-
-/// Number of members in an array. A larger map is a B-tree, so that no order of insertions takes quadratic time.
-const FEW_MAX: usize = 32;
+use crate::{Key, Outline, Value};
+use few::{FEW_MAX, Few};
+use iter::{Iter, IterMut, Members, MembersMut};
+use lazy::Lazy;
 
 pub(crate) type Member = (Key, Value);
-/// The content of a free place of the array.
-const FREE: Member = (Key::EMPTY, Value::Null);
 
 /// A JSON object.
 #[derive(Clone, Default)]
-pub struct Map(Members);
+pub struct Map(Form);
 
 #[derive(Clone, Default)]
-enum Members {
+enum Form {
     #[default]
     None,
-    /// The places, and the number of those in use, which come first.
-    Few(Arc<[Member]>, u8),
+    Few(Few),
     Many(Arc<BTreeMap<Key, Value>>),
+    Lazy(Arc<Lazy>),
 }
 
 /// The place of a key in a map.
@@ -37,22 +37,33 @@ pub struct Entry<'a> {
 impl Map {
     /// An empty map. It allocates nothing.
     pub const fn new() -> Self {
-        Self(Members::None)
+        Self(Form::None)
+    }
+
+    /// An empty map with room for members.
+    pub fn with_capacity(members: usize) -> Self {
+        Self::from_sorted(std::iter::empty(), members)
+    }
+
+    /// A map of members whose keys ascend, with room for `spare` more.
+    pub fn from_sorted(members: impl ExactSizeIterator<Item = (Key, Value)>, spare: usize) -> Self {
+        Self(match members.len() {
+            0 if spare == 0 => Form::None,
+            0..=FEW_MAX => Form::Few(Few::new(members, spare)),
+            _ => many(members.collect()),
+        })
     }
 
     /// Takes the members from position `first` on, in any order. Of those with the same key, the last one counts.
     pub fn split_off(members: &mut Vec<(Key, Value)>, first: usize) -> Self {
         let own = &mut members[first..];
         let is_sorted = |own: &[Member]| own.is_sorted_by(|one, next| one.0 < next.0);
-        if (1..=FEW_MAX).contains(&own.len()) {
-            let used = own.len() as u8;
-            let is_distinct = is_sorted(own) || {
-                own.sort_by(|one, other| one.0.cmp(&other.0));
-                is_sorted(own)
-            };
-            if is_distinct {
-                return Self(Members::Few(members.drain(first..).collect(), used));
-            }
+        let is_distinct = is_sorted(own) || {
+            own.sort_by(|one, other| one.0.cmp(&other.0));
+            is_sorted(own)
+        };
+        if is_distinct {
+            return Self::from_sorted(members.drain(first..), 0);
         }
         let mut map = Self::new();
         for (key, value) in members.drain(first..) {
@@ -65,54 +76,110 @@ impl Map {
     #[inline]
     pub fn len(&self) -> usize {
         match &self.0 {
-            Members::None => 0,
-            Members::Few(_, used) => usize::from(*used),
-            Members::Many(all) => all.len(),
+            Form::None => 0,
+            Form::Few(few) => few.len(),
+            Form::Many(all) => all.len(),
+            Form::Lazy(lazy) => lazy.len(),
         }
     }
 
     /// Whether there is no member.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        !matches!(self.0, Form::Lazy(_)) && self.len() == 0
     }
 
     /// Whether both are unchanged clones of one map, and therefore equal.
+    #[inline]
     pub fn is_shared_with(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
-            (Members::Few(one, _), Members::Few(other, _)) => Arc::ptr_eq(one, other),
-            (Members::Many(one), Members::Many(other)) => Arc::ptr_eq(one, other),
+            (Form::None, Form::None) => true,
+            (Form::Few(one), Form::Few(other)) => one.is_shared_with(other),
+            (Form::Many(one), Form::Many(other)) => Arc::ptr_eq(one, other),
+            (Form::Lazy(one), Form::Lazy(other)) => Arc::ptr_eq(one, other),
             _ => false,
         }
     }
 
+    /// Whether both are shared or have the same text, and are therefore equal.
+    pub fn is_copy_of(&self, other: &Self) -> bool {
+        self.is_shared_with(other) || self.text().is_some_and(|text| Some(text) == other.text())
+    }
+
+    /// The text of a map that was [read lazily](crate::parse_lazily) and is unchanged. It is what [`Map::write`] appends.
+    #[inline]
+    pub fn text(&self) -> Option<&[u8]> {
+        if let Form::Lazy(lazy) = &self.0 { Some(lazy.text()) } else { None }
+    }
+
+    /// What a map that has its [text](Map::text) may contain.
+    #[inline]
+    pub fn outline(&self) -> Option<Outline> {
+        if let Form::Lazy(lazy) = &self.0 { Some(lazy.outline()) } else { None }
+    }
+
     /// The value of a key.
     pub fn get(&self, key: &str) -> Option<&Value> {
+        match &self.0 {
+            Form::Few(few) => few.find(key).map(|(_, value)| value),
+            _ => self.get_indirectly(key),
+        }
+    }
+
+    /// A function of its own, so that the usual case saves no registers.
+    #[inline(never)]
+    fn get_indirectly(&self, key: &str) -> Option<&Value> {
         self.get_key_value(key).map(|(_, value)| value)
     }
 
     /// The member with a key.
-    #[inline]
     pub fn get_key_value(&self, key: &str) -> Option<(&String, &Value)> {
-        match &self.0 {
-            Members::Many(all) => all.get_key_value(key).map(|(key, value)| (&**key, value)),
-            _ => self.few().iter().find(|member| *member.0 == key).map(|(key, value)| (&**key, value)),
+        match self.parsed() {
+            Form::Few(few) => few.find(key).map(|(key, value)| (&**key, value)),
+            Form::Many(all) => all.get_key_value(key).map(|(key, value)| (&**key, value)),
+            _ => None,
+        }
+    }
+
+    /// Like [`Map::get`], without a comparison of texts if the key is the name of a field.
+    pub fn get_key(&self, key: &Key) -> Option<&Value> {
+        match self.parsed() {
+            Form::Few(few) => few.find_key(key).map(|(_, value)| value),
+            Form::Many(all) => all.get(key),
+            _ => None,
+        }
+    }
+
+    /// The value of the first name in a path with dots, and the length of that name.
+    #[inline]
+    pub(crate) fn get_first_of(&self, path: &[u8]) -> Option<(&Value, usize)> {
+        match self.parsed() {
+            Form::Few(few) => few.find_first_of(path),
+            Form::Many(all) => first_of_many(all, path),
+            _ => None,
         }
     }
 
     /// Whether a key has a value.
+    #[inline]
     pub fn contains_key(&self, key: &str) -> bool {
         self.get(key).is_some()
     }
 
     /// The value of a key, for a change. If there is none, the map stays shared.
     pub fn get_mut(&mut self, key: &str) -> Option<&mut Value> {
-        let at = self.position(key);
-        match &mut self.0 {
-            Members::None => None,
-            Members::Few(places, _) => at.map(|at| &mut Arc::make_mut(places)[at].1),
-            Members::Many(all) => all.contains_key(key).then(|| Arc::make_mut(all).get_mut(key))?,
+        let at = self.position(key)?;
+        match self.without_text(0) {
+            Form::Few(few) => Some(&mut few.members_mut()[at].1),
+            Form::Many(all) => Arc::make_mut(all).get_mut(key),
+            _ => None,
         }
+    }
+
+    /// Like [`Map::get_mut`].
+    #[inline]
+    pub fn get_key_mut(&mut self, key: &Key) -> Option<&mut Value> {
+        self.get_mut(key)
     }
 
     /// Sets the value of a key, and returns the previous one.
@@ -131,19 +198,13 @@ impl Map {
         Entry { map: self, key: key.into() }
     }
 
-    /// Removes a key, and returns its value.
+    /// Removes a key, and returns its value. If there is none, the map stays shared.
     pub fn remove(&mut self, key: &str) -> Option<Value> {
-        let at = self.position(key);
-        match &mut self.0 {
-            Members::None => None,
-            Members::Few(places, used) => at.map(|at| {
-                let rest = &mut Arc::make_mut(places)[at..usize::from(*used)];
-                let (_, value) = std::mem::replace(&mut rest[0], FREE);
-                rest.rotate_left(1);
-                *used -= 1;
-                value
-            }),
-            Members::Many(all) => all.contains_key(key).then(|| Arc::make_mut(all).remove(key))?,
+        let at = self.position(key)?;
+        match self.without_text(0) {
+            Form::Few(few) => Some(few.remove(at)),
+            Form::Many(all) => Arc::make_mut(all).remove(key),
+            _ => None,
         }
     }
 
@@ -158,43 +219,42 @@ impl Map {
     }
 
     fn retain_with(&mut self, keeps: &mut dyn FnMut(&String, &mut Value) -> bool) {
-        match &mut self.0 {
-            Members::None => {}
-            Members::Many(all) => Arc::make_mut(all).retain(|key, value| keeps(key, value)),
-            Members::Few(places, used) => {
-                let (places, mut at) = (Arc::make_mut(places), 0);
-                // The map is valid after each step, in case `keeps` panics.
-                while let rest @ [_, ..] = &mut places[at..usize::from(*used)] {
-                    if keeps(&rest[0].0, &mut rest[0].1) {
-                        at += 1;
-                    } else {
-                        rest[0] = FREE;
-                        rest.rotate_left(1);
-                        *used -= 1;
-                    }
-                }
-            }
+        match self.without_text(0) {
+            Form::Few(few) => few.retain(keeps),
+            Form::Many(all) => Arc::make_mut(all).retain(|key, value| keeps(key, value)),
+            _ => {}
         }
     }
 
     /// The members in the order of their keys.
     #[inline]
-    pub fn iter(&self) -> Iter<'_> {
-        match &self.0 {
-            Members::Many(all) => Iter::Many(all.iter()),
-            _ => Iter::Few(self.few().iter()),
+    pub fn members(&self) -> Members<'_> {
+        match self.parsed() {
+            Form::Few(few) => Members::Few(few.members().iter()),
+            Form::Many(all) => Members::Many(all.iter()),
+            _ => Members::Few([].iter()),
         }
     }
 
     /// The members in the order of their keys, for changes.
-    pub fn iter_mut(&mut self) -> IterMut<'_> {
-        match &mut self.0 {
-            Members::None => IterMut::Few([].iter_mut()),
-            Members::Few(places, used) => {
-                IterMut::Few(Arc::make_mut(places)[..usize::from(*used)].iter_mut())
-            }
-            Members::Many(all) => IterMut::Many(Arc::make_mut(all).iter_mut()),
+    pub fn members_mut(&mut self) -> MembersMut<'_> {
+        match self.without_text(0) {
+            Form::Few(few) => MembersMut::Few(few.members_mut().iter_mut()),
+            Form::Many(all) => MembersMut::Many(Arc::make_mut(all).iter_mut()),
+            _ => MembersMut::Few([].iter_mut()),
         }
+    }
+
+    /// Like [`Map::members`], with the keys as strings.
+    #[inline]
+    pub fn iter(&self) -> Iter<'_> {
+        Iter(self.members())
+    }
+
+    /// Like [`Map::members_mut`], with the keys as strings.
+    #[inline]
+    pub fn iter_mut(&mut self) -> IterMut<'_> {
+        IterMut(self.members_mut())
     }
 
     /// The keys in their order.
@@ -204,80 +264,77 @@ impl Map {
 
     /// The values in the order of their keys.
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &Value> + ExactSizeIterator + Clone {
-        self.iter().map(|(_, value)| value)
+        self.members().map(|(_, value)| value)
     }
 
     /// The values in the order of their keys, for changes.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Value> {
-        self.iter_mut().map(|(_, value)| value)
+        self.members_mut().map(|(_, value)| value)
     }
 
-    pub(crate) fn into_members(self) -> Vec<Member> {
-        match self.0 {
-            Members::None => Vec::new(),
-            Members::Few(mut places, used) => {
-                Arc::make_mut(&mut places)[..usize::from(used)].iter_mut().map(take).collect()
-            }
-            Members::Many(all) => Arc::unwrap_or_clone(all).into_iter().collect(),
+    /// The members in the order of their keys.
+    pub fn into_members(mut self) -> Vec<(Key, Value)> {
+        match std::mem::take(self.without_text(0)) {
+            Form::Few(mut few) => few.take_members(),
+            Form::Many(all) => Arc::unwrap_or_clone(all).into_iter().collect(),
+            _ => Vec::new(),
         }
     }
 
-    /// The members, if they are in an array.
+    /// The form that has the members. It is not lazy.
     #[inline]
-    pub(crate) fn few(&self) -> &[Member] {
-        if let Members::Few(places, used) = &self.0 { &places[..usize::from(*used)] } else { &[] }
+    fn parsed(&self) -> &Form {
+        if let Form::Lazy(lazy) = &self.0 { &lazy.members().0 } else { &self.0 }
     }
 
+    /// The same for a change.
+    #[inline]
+    fn without_text(&mut self, spare: usize) -> &mut Form {
+        if let Form::Lazy(lazy) = &mut self.0 {
+            *self = lazy.take_members(spare);
+        }
+        &mut self.0
+    }
+
+    /// The position of a key in the array, or zero if it is in a B-tree.
     fn position(&self, key: &str) -> Option<usize> {
-        self.few().iter().position(|member| *member.0 == key)
+        match self.parsed() {
+            Form::Few(few) => few.position(key),
+            Form::Many(all) => all.contains_key(key).then_some(0),
+            _ => None,
+        }
     }
 
     /// The value of a key, and whether it has just been added as null.
     fn place(&mut self, key: Key) -> (&mut Value, bool) {
-        // Most keys are added in their order.
-        let found = match self.few() {
-            few @ [.., last] if last.0 < key => Err(few.len()),
-            few => few.binary_search_by(|member| member.0.cmp(&key)),
-        };
-        if found.is_err() {
-            self.reserve_one();
-        }
-        match (&mut self.0, found) {
-            (Members::None, _) => unreachable!("a place was reserved"),
-            (Members::Many(all), _) => {
-                let entry = Arc::make_mut(all).entry(key);
-                let is_new = matches!(entry, std::collections::btree_map::Entry::Vacant(_));
-                (entry.or_default(), is_new)
-            }
-            (Members::Few(places, _), Ok(at)) => (&mut Arc::make_mut(places)[at].1, false),
-            (Members::Few(places, used), Err(at)) => {
-                *used += 1;
-                let rest = &mut Arc::make_mut(places)[at..usize::from(*used)];
-                rest.rotate_right(1);
-                rest[0].0 = key;
-                (&mut rest[0].1, true)
-            }
-        }
-    }
-
-    fn reserve_one(&mut self) {
-        match &mut self.0 {
-            Members::None => self.0 = Members::Few(Arc::new([FREE; 3]), 0),
-            Members::Few(places, used) if usize::from(*used) == places.len() => {
-                let added = (places.len() + 2).min(FEW_MAX - places.len());
-                let members = Arc::make_mut(places).iter_mut().map(take);
-                self.0 = match added {
-                    0 => Members::Many(Arc::new(members.collect())),
-                    _ => Members::Few(members.chain((0..added).map(|_| FREE)).collect(), *used),
-                };
+        let form = self.without_text(1);
+        match form {
+            Form::None => *form = Form::Few(Few::new(std::iter::empty(), 3)),
+            Form::Few(few) if few.len() == FEW_MAX && few.find_key(&key).is_none() => {
+                *form = many(few.take_members());
             }
             _ => {}
+        }
+        match form {
+            Form::Few(few) => few.place(key),
+            Form::Many(all) => {
+                let entry = Arc::make_mut(all).entry(key);
+                let is_new = matches!(entry, btree_map::Entry::Vacant(_));
+                (entry.or_default(), is_new)
+            }
+            _ => unreachable!("the map has got places"),
         }
     }
 }
 
-fn take(member: &mut Member) -> Member {
-    std::mem::replace(member, FREE)
+fn many(members: Vec<Member>) -> Form {
+    Form::Many(Arc::new(members.into_iter().collect()))
+}
+
+#[cold]
+fn first_of_many<'a>(all: &'a BTreeMap<Key, Value>, path: &[u8]) -> Option<(&'a Value, usize)> {
+    let name = std::str::from_utf8(path).ok()?.split('.').next()?;
+    Some((all.get(name)?, name.len()))
 }
 
 impl<'a> Entry<'a> {
@@ -298,10 +355,14 @@ impl<'a> Entry<'a> {
 
 impl PartialEq for Map {
     fn eq(&self, other: &Self) -> bool {
-        let is_same = |(one, other): ((&String, &Value), (&String, &Value))| {
-            (std::ptr::eq(one.0, other.0) || one.0 == other.0) && one.1 == other.1
-        };
-        self.len() == other.len() && (self.is_shared_with(other) || self.iter().zip(other).all(is_same))
+        match (&self.0, &other.0) {
+            _ if self.is_shared_with(other) => true,
+            _ if self.len() != other.len() => false,
+            (Form::Lazy(lazy), _) => lazy.equals(other),
+            (_, Form::Lazy(lazy)) => lazy.equals(self),
+            (Form::Few(one), Form::Few(other)) => one.members() == other.members(),
+            _ => self.members().eq(other.members()),
+        }
     }
 }
 

@@ -6,33 +6,40 @@ use std::{slice, vec};
 use crate::value::map::Member;
 use crate::{Key, Map, Value};
 
-/// See [`Map::iter`].
+/// See [`Map::members`].
 #[derive(Clone)]
-pub enum Iter<'a> {
+pub enum Members<'a> {
     #[doc(hidden)]
     Few(slice::Iter<'a, Member>),
     #[doc(hidden)]
     Many(btree_map::Iter<'a, Key, Value>),
 }
 
-/// See [`Map::iter_mut`].
-pub enum IterMut<'a> {
+/// See [`Map::members_mut`].
+pub enum MembersMut<'a> {
     #[doc(hidden)]
     Few(slice::IterMut<'a, Member>),
     #[doc(hidden)]
     Many(btree_map::IterMut<'a, Key, Value>),
 }
 
+/// See [`Map::iter`].
+#[derive(Clone)]
+pub struct Iter<'a>(pub(super) Members<'a>);
+
+/// See [`Map::iter_mut`].
+pub struct IterMut<'a>(pub(super) MembersMut<'a>);
+
 /// The members of a map that is consumed.
 pub type IntoIter = std::iter::Map<vec::IntoIter<Member>, fn(Member) -> (String, Value)>;
 
-impl<'a> Iterator for Iter<'a> {
-    type Item = (&'a String, &'a Value);
+impl<'a> Iterator for Members<'a> {
+    type Item = (&'a Key, &'a Value);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Few(rest) => rest.next().map(|(key, value)| (&**key, value)),
+            Self::Few(rest) => rest.next().map(|(key, value)| (key, value)),
             Self::Many(rest) => next_of_many(rest),
         }
     }
@@ -48,16 +55,49 @@ impl<'a> Iterator for Iter<'a> {
 
 /// Large maps are rare, so this code is not repeated in each loop of the program.
 #[inline(never)]
-fn next_of_many<'a>(rest: &mut btree_map::Iter<'a, Key, Value>) -> Option<(&'a String, &'a Value)> {
-    rest.next().map(|(key, value)| (&**key, value))
+fn next_of_many<'a>(rest: &mut btree_map::Iter<'a, Key, Value>) -> Option<(&'a Key, &'a Value)> {
+    rest.next()
+}
+
+impl DoubleEndedIterator for Members<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        match self {
+            Self::Few(rest) => rest.next_back().map(|(key, value)| (key, value)),
+            Self::Many(rest) => rest.next_back(),
+        }
+    }
+}
+
+impl ExactSizeIterator for Members<'_> {}
+
+impl<'a> Iterator for MembersMut<'a> {
+    type Item = (&'a Key, &'a mut Value);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        match self {
+            Self::Few(rest) => rest.next().map(|(key, value)| (&*key, value)),
+            Self::Many(rest) => rest.next(),
+        }
+    }
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = (&'a String, &'a Value);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.next().map(|(key, value)| (&**key, value))
+    }
+
+    #[inline]
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.0.size_hint()
+    }
 }
 
 impl DoubleEndedIterator for Iter<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        match self {
-            Self::Few(rest) => rest.next_back().map(|(key, value)| (&**key, value)),
-            Self::Many(rest) => rest.next_back().map(|(key, value)| (&**key, value)),
-        }
+        self.0.next_back().map(|(key, value)| (&**key, value))
     }
 }
 
@@ -67,10 +107,7 @@ impl<'a> Iterator for IterMut<'a> {
     type Item = (&'a String, &'a mut Value);
 
     fn next(&mut self) -> Option<Self::Item> {
-        match self {
-            Self::Few(rest) => rest.next().map(|(key, value)| (&**key, value)),
-            Self::Many(rest) => rest.next().map(|(key, value)| (&**key, value)),
-        }
+        self.0.next().map(|(key, value)| (&**key, value))
     }
 }
 

@@ -1,0 +1,163 @@
+//! The one pass over a text that precedes parsing. It checks the text and finds the end of each map and list, so that a parser can
+//! skip a map, and cannot fail when it returns to it later.
+//!
+//! The pass accepts only what this crate prints, except that keys may be in any order. `serde_json` parses all other texts.
+
+use std::ops::Range;
+
+use crate::text::{read_number, read_string, string_end};
+
+/// What a tree may contain. Both figures are upper bounds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Outline {
+    /// Levels of maps and lists.
+    pub depth: usize,
+    /// Whether there may be a list without items.
+    pub has_empty_list: bool,
+}
+
+/// A map or a list that is not empty. The spans of a text are in the order in which they start.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Span {
+    /// The position after the closing bracket.
+    pub(crate) end: u32,
+    /// The index of the first span that starts after this one has ended.
+    pub(crate) next: u32,
+    /// The number of members or items. It is zero for a map that would be printed in another order, at any of its levels.
+    pub(crate) count: u32,
+}
+
+/// The spans and the outline of a text, if it is accepted. A text whose outline is deeper than `depth_max` is not.
+pub(crate) fn check(text: &str, depth_max: usize) -> Option<(Vec<Span>, Outline)> {
+    u32::try_from(text.len()).ok()?;
+    // Objects of the API have about one span in 50 bytes.
+    let spans = Vec::with_capacity((text.len() / 48 + 2).min(256));
+    let mut checker = Checker { text, spans, depth_max, level_max: 0, has_empty_list: false, disorders: 0 };
+    let end = checker.value(text.as_bytes(), 0, 0)?;
+    // The last level may contain empty maps and lists.
+    let outline = Outline { depth: checker.level_max + 1, has_empty_list: checker.has_empty_list };
+    matches!(&text.as_bytes()[end..], [] | [b'\n']).then_some((checker.spans, outline))
+}
+
+/// Each method takes the position of a value, and returns the position after it.
+struct Checker<'a> {
+    text: &'a str,
+    spans: Vec<Span>,
+    depth_max: usize,
+    level_max: usize,
+    has_empty_list: bool,
+    /// Number of keys so far that were not greater than their predecessors.
+    disorders: usize,
+}
+
+impl Checker<'_> {
+    #[expect(
+        clippy::inline_always,
+        reason = "most values are short strings, for which a call costs as much as the check"
+    )]
+    #[inline(always)]
+    fn value(&mut self, text: &[u8], at: usize, level: usize) -> Option<usize> {
+        match *text.get(at)? {
+            b'"' => Some(string_end(text, at + 1)? + 1),
+            b'{' if text.get(at + 1) == Some(&b'}') => Some(at + 2),
+            b'{' => self.map(at, level + 1),
+            _ => self.other(at, level),
+        }
+    }
+
+    #[inline(never)]
+    fn other(&mut self, at: usize, level: usize) -> Option<usize> {
+        match self.text.as_bytes()[at..] {
+            [b'[', b']', ..] => {
+                self.has_empty_list = true;
+                Some(at + 2)
+            }
+            [b'[', ..] => self.list(at, level + 1),
+            [b't', b'r', b'u', b'e', ..] | [b'n', b'u', b'l', b'l', ..] => Some(at + 4),
+            [b'f', b'a', b'l', b's', b'e', ..] => Some(at + 5),
+            _ => read_number(self.text, at).map(|(_, end)| end),
+        }
+    }
+
+    fn map(&mut self, mut at: usize, level: usize) -> Option<usize> {
+        let (text, index, disorders) = (self.text.as_bytes(), self.open(level)?, self.disorders);
+        let (mut count, mut previous) = (0, 0..0);
+        loop {
+            if *text.get(at + 1)? != b'"' {
+                return None;
+            }
+            let key = at + 2..string_end(text, at + 2)?;
+            if *text.get(key.end + 1)? != b':' {
+                return None;
+            }
+            if count > 0 && !ascends(self.text, previous, key.clone()) {
+                self.disorders += 1;
+            }
+            at = self.value(text, key.end + 2, level)?;
+            (count, previous) = (count + 1, key);
+            match *text.get(at)? {
+                b',' => {}
+                b'}' => {
+                    return Some(self.close(index, at, if disorders == self.disorders { count } else { 0 }));
+                }
+                _ => return None,
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn list(&mut self, mut at: usize, level: usize) -> Option<usize> {
+        let (text, index, mut count) = (self.text.as_bytes(), self.open(level)?, 0);
+        loop {
+            at = self.value(text, at + 1, level)?;
+            count += 1;
+            match *text.get(at)? {
+                b',' => {}
+                b']' => return Some(self.close(index, at, count)),
+                _ => return None,
+            }
+        }
+    }
+
+    #[inline]
+    fn open(&mut self, level: usize) -> Option<usize> {
+        self.level_max = self.level_max.max(level);
+        self.spans.push(Span::default());
+        (level < self.depth_max).then(|| self.spans.len() - 1)
+    }
+
+    #[inline]
+    fn close(&mut self, index: usize, bracket: usize, count: u32) -> usize {
+        self.spans[index] = Span { end: bracket as u32 + 1, next: self.spans.len() as u32, count };
+        bracket + 1
+    }
+}
+
+/// Whether the content of one string is less than that of a later one.
+#[inline]
+fn ascends(text: &str, one: Range<usize>, next: Range<usize>) -> bool {
+    let bytes = text.as_bytes();
+    let word = |at: usize| bytes.get(at..at + 8)?.first_chunk().copied().map(u64::from_le_bytes);
+    let (one_length, next_length, mut same) = (one.end - one.start, next.end - next.start, 0);
+    while let (Some(left), Some(right)) = (word(one.start + same), word(next.start + same)) {
+        let equal_bits = (left ^ right).trailing_zeros() & !7;
+        same += equal_bits as usize / 8;
+        if same >= one_length.min(next_length) {
+            return one_length < next_length;
+        }
+        if equal_bits < 64 {
+            let (left, right) = ((left >> equal_bits) as u8, (right >> equal_bits) as u8);
+            // Escapes are not in the order of their characters.
+            if left == b'\\' || right == b'\\' || bytes[one.start + same - 1] == b'\\' {
+                break;
+            }
+            return left < right;
+        }
+    }
+    ascends_unescaped(text, one.start, next.start)
+}
+
+#[cold]
+fn ascends_unescaped(text: &str, one: usize, next: usize) -> bool {
+    read_string(text, one).0 < read_string(text, next).0
+}

@@ -1,0 +1,218 @@
+//! Maps that keep their text and parse one level of it at the first access, and the parser for texts that have been checked.
+
+use std::borrow::Cow;
+use std::sync::{Arc, OnceLock};
+
+use super::{Form, Map};
+use crate::outline::{Outline, Span, check};
+use crate::text::{read_number, read_string};
+use crate::{Key, Value};
+
+/// A checked text, which all of its lazy maps share.
+struct Document {
+    text: String,
+    spans: Vec<Span>,
+    outline: Outline,
+}
+
+/// A map with members. Its text is exactly what printing them gives.
+pub(super) struct Lazy {
+    document: Arc<Document>,
+    start: u32,
+    /// The index of its span.
+    span: u32,
+    members: OnceLock<Map>,
+}
+
+/// The tree of a text, with lazy maps. Returns the text if [`check`] does not accept it.
+pub(crate) fn lazy_tree(text: String, depth_max: usize) -> Result<Value, String> {
+    let Some((spans, outline)) = check(&text, depth_max) else { return Err(text) };
+    Ok(Parser::lazy(&Arc::new(Document { text, spans, outline }), 0, 0).value())
+}
+
+/// The whole tree of a text, if [`check`] accepts it.
+pub(crate) fn whole_tree(text: &str, depth_max: usize) -> Option<Value> {
+    let (spans, _) = check(text, depth_max)?;
+    Some(Parser { text, spans: &spans, document: None, at: 0, span: 0 }.value())
+}
+
+impl Lazy {
+    #[inline]
+    pub(super) fn text(&self) -> &[u8] {
+        &self.document.text.as_bytes()[self.start as usize..self.span().end as usize]
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.span().count as usize
+    }
+
+    pub(super) fn outline(&self) -> Outline {
+        self.document.outline
+    }
+
+    /// The members, in a map that is not lazy itself.
+    pub(super) fn members(&self) -> &Map {
+        self.members.get_or_init(|| self.parse(0))
+    }
+
+    /// The same for a change, after which the text is of no use. If they are parsed now, they get `spare` free places.
+    pub(super) fn take_members(self: &mut Arc<Self>, spare: usize) -> Map {
+        match Arc::get_mut(self) {
+            Some(only) => only.members.take().unwrap_or_else(|| only.parse(spare)),
+            // The other owners get the same maps below this one, so that comparisons can skip them.
+            None => self.members().clone(),
+        }
+    }
+
+    /// Whether a map has the same content. Neither is parsed for the answer.
+    pub(super) fn equals(&self, other: &Map) -> bool {
+        match (other.text(), self.members.get()) {
+            (Some(text), _) => self.text() == text,
+            (None, Some(members)) => members == other,
+            (None, None) => after_map(&self.document.text, self.start as usize, other).is_some(),
+        }
+    }
+
+    #[inline]
+    fn span(&self) -> Span {
+        self.document.spans[self.span as usize]
+    }
+
+    fn parse(&self, spare: usize) -> Map {
+        Parser::lazy(&self.document, self.start as usize, self.span as usize).map(spare)
+    }
+}
+
+/// A position in a checked text.
+struct Parser<'a> {
+    text: &'a str,
+    spans: &'a [Span],
+    /// The owner of the text, if maps are to be lazy.
+    document: Option<&'a Arc<Document>>,
+    at: usize,
+    /// The index of the next span that starts.
+    span: usize,
+}
+
+impl<'a> Parser<'a> {
+    fn lazy(document: &'a Arc<Document>, at: usize, span: usize) -> Self {
+        Self { text: &document.text, spans: &document.spans, document: Some(document), at, span }
+    }
+
+    fn value(&mut self) -> Value {
+        let (value, length) = match self.text.as_bytes()[self.at..] {
+            [b'"', ..] => return Value::String(self.string(self.at).into_owned()),
+            [b'{', b'}', ..] => (Value::Object(Map::new()), 2),
+            [b'{', ..] => return Value::Object(self.skip_map().unwrap_or_else(|| self.map(0))),
+            [b'[', b']', ..] => (Value::Array(Vec::new()), 2),
+            [b'[', ..] => return Value::Array(self.list()),
+            [b't', ..] => (Value::Bool(true), 4),
+            [b'f', ..] => (Value::Bool(false), 5),
+            [b'n', ..] => (Value::Null, 4),
+            _ => {
+                let (number, end) = read_number(self.text, self.at).expect("the text has been checked");
+                (Value::Number(number), end - self.at)
+            }
+        };
+        self.at += length;
+        value
+    }
+
+    #[inline]
+    fn string(&mut self, quote: usize) -> Cow<'a, str> {
+        let content;
+        (content, self.at) = read_string(self.text, quote + 1);
+        content
+    }
+
+    #[inline]
+    fn skip_map(&mut self) -> Option<Map> {
+        let span = self.spans[self.span];
+        let document = self.document.filter(|_| span.count > 0)?.clone();
+        let lazy = Lazy { document, start: self.at as u32, span: self.span as u32, members: OnceLock::new() };
+        (self.at, self.span) = (span.end as usize, span.next as usize);
+        Some(Map(Form::Lazy(Arc::new(lazy))))
+    }
+
+    #[inline(never)]
+    fn map(&mut self, spare: usize) -> Map {
+        let Span { count, end, .. } = self.spans[self.span];
+        self.span += 1;
+        let map = if count > 0 {
+            Map::from_sorted((0..count).map(|_| self.member()), spare)
+        } else {
+            let mut members = Vec::with_capacity(8);
+            while self.at + 1 < end as usize {
+                members.push(self.member());
+            }
+            Map::split_off(&mut members, 0)
+        };
+        self.at += 1;
+        map
+    }
+
+    /// Reads a member and the brace or comma before it.
+    #[inline]
+    fn member(&mut self) -> (Key, Value) {
+        let key = self.string(self.at + 1).into();
+        self.at += 1;
+        (key, self.value())
+    }
+
+    #[inline(never)]
+    fn list(&mut self) -> Vec<Value> {
+        let count = self.spans[self.span].count;
+        self.span += 1;
+        let item = |_| {
+            self.at += 1;
+            self.value()
+        };
+        let items = (0..count).map(item).collect();
+        self.at += 1;
+        items
+    }
+}
+
+/// The position after the value at `at` of a checked text, if it equals `value`.
+fn after_value(text: &str, at: usize, value: &Value) -> Option<usize> {
+    match (text.as_bytes()[at], value) {
+        (b'"', Value::String(own)) => after_string(text, at, own),
+        (b'{', Value::Object(members)) => after_map(text, at, members),
+        (b'[', Value::Array(items)) => {
+            let mut at = at + 1;
+            for (index, item) in items.iter().enumerate() {
+                at = after_value(text, if index == 0 { at } else { after(text, at, b',')? }, item)?;
+            }
+            after(text, at, b']')
+        }
+        (b't', Value::Bool(true)) | (b'n', Value::Null) => Some(at + 4),
+        (b'f', Value::Bool(false)) => Some(at + 5),
+        (b'-' | b'0'..=b'9', Value::Number(own)) => {
+            read_number(text, at).filter(|(number, _)| number == own).map(|(_, end)| end)
+        }
+        _ => None,
+    }
+}
+
+fn after_map(text: &str, at: usize, map: &Map) -> Option<usize> {
+    if let Some(own) = map.text() {
+        return text.as_bytes()[at..].starts_with(own).then_some(at + own.len());
+    }
+    let mut at = at + 1;
+    for (index, (key, value)) in map.iter().enumerate() {
+        at = after_string(text, if index == 0 { at } else { after(text, at, b',')? }, key)?;
+        at = after_value(text, at + 1, value)?;
+    }
+    after(text, at, b'}')
+}
+
+#[inline]
+fn after_string(text: &str, at: usize, own: &str) -> Option<usize> {
+    let (content, end) = read_string(text, after(text, at, b'"')?);
+    (content == own).then_some(end)
+}
+
+#[inline]
+fn after(text: &str, at: usize, byte: u8) -> Option<usize> {
+    (text.as_bytes()[at] == byte).then_some(at + 1)
+}
