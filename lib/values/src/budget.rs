@@ -67,9 +67,50 @@ impl Size {
         budget.spent
     }
 
-    /// Checks a tree against this limit.
+    /// Checks a tree against this limit. A map that has its text is parsed only if the tree is near the limit.
     pub fn check(self, tree: &Tree) -> Result<(), Excess> {
-        Budget::new(self).tree(tree, 0)
+        let mut left = self;
+        left.take_at_most(tree, 0).map_or_else(|| Budget::new(self).tree(tree, 0), Ok)
+    }
+
+    /// Subtracts at least what [`Budget::tree`] spends. Returns `None` if too little is left.
+    #[inline]
+    fn take_at_most(&mut self, tree: &Tree, level: usize) -> Option<()> {
+        match tree {
+            Tree::Object(_) | Tree::Array(_) => self.take_container_at_most(tree, level),
+            Tree::String(text) => self.take(1, level + text.len()),
+            _ => self.take(1, level),
+        }
+    }
+
+    fn take_container_at_most(&mut self, tree: &Tree, level: usize) -> Option<()> {
+        (level < self.depth).then_some(())?;
+        match tree {
+            Tree::Object(members) => match members.text().zip(members.outline()) {
+                // The most values in a text are in maps that contain each other: `{"":` and `}` count as `MAP`.
+                Some((text, outline)) if level + outline.depth <= self.depth => {
+                    self.take(text.len() * MAP.div_ceil(5), text.len() * (level + outline.depth))
+                }
+                Some(_) => None,
+                None => {
+                    self.take(MAP, level)?;
+                    members.iter().try_for_each(|(key, value)| {
+                        self.take(0, key.len())?;
+                        self.take_at_most(value, level + 1)
+                    })
+                }
+            },
+            _ => {
+                self.take(1, level)?;
+                tree.as_array()?.iter().try_for_each(|item| self.take_at_most(item, level + 1))
+            }
+        }
+    }
+
+    #[inline]
+    fn take(&mut self, values: usize, bytes: usize) -> Option<()> {
+        (self.values, self.bytes) = (self.values.checked_sub(values)?, self.bytes.checked_sub(bytes)?);
+        Some(())
     }
 
     /// The greater of each figure.
@@ -186,6 +227,36 @@ mod tests {
         assert_eq!(Size { depth: 2, ..size }.check(&tree), Err(Excess::Depth(2)));
         assert_eq!(Size { values: 22, ..size }.check(&tree), Err(Excess::Values(22)));
         assert_eq!(Size { bytes: size.bytes - 1, ..size }.check(&tree), Err(Excess::Bytes(size.bytes - 1)));
+    }
+
+    #[test]
+    fn a_tree_that_has_its_text_has_the_same_limits() {
+        let around =
+            |open: &str, inner: &str, close: &str| [&open.repeat(20), inner, &close.repeat(20)].concat();
+        let items = format!("[{}]", ["1"; 200].join(","));
+        let long = format!("{:?}", "a".repeat(300));
+        for inner in ["1", "{}", "[]", &items, &long] {
+            for text in
+                [around(r#"{"":"#, inner, "}"), around(r#"[{"":"#, inner, "}]"), format!(r#"{{"":{inner}}}"#)]
+            {
+                let lazy = || json_tree::parse_lazily(text.clone().into()).unwrap();
+                let size = Size::of(&serde_json::from_str(&text).unwrap());
+                let Size { depth, values, bytes } = size;
+                assert_eq!(size.check(&lazy()), Ok(()));
+                assert_eq!(
+                    Size { depth: depth - 1, ..DOCUMENT }.check(&lazy()),
+                    Err(Excess::Depth(depth - 1))
+                );
+                assert_eq!(
+                    Size { values: values - 1, ..DOCUMENT }.check(&lazy()),
+                    Err(Excess::Values(values - 1))
+                );
+                assert_eq!(
+                    Size { bytes: bytes - 1, ..DOCUMENT }.check(&lazy()),
+                    Err(Excess::Bytes(bytes - 1))
+                );
+            }
+        }
     }
 
     #[test]

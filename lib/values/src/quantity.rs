@@ -80,6 +80,27 @@ impl Quantity {
 
     /// Reads a quantity.
     pub fn parse(text: &str) -> Result<Self, QuantityError> {
+        Self::parse_whole(text).map_or_else(|| Self::parse_any(text), Ok)
+    }
+
+    /// Reads the usual form: a whole number without a sign, and a suffix of letters. It need not keep its text, because that is
+    /// either the canonical form or not canonical.
+    fn parse_whole(text: &str) -> Option<Self> {
+        let (digits, suffix) = split_digits(text);
+        if !(1..=DIGITS_MAX as usize).contains(&digits.len()) || digits.starts_with('0') {
+            return None;
+        }
+        let value = digits.bytes().fold(0, |value, digit| value * 10 + i64::from(digit - b'0'));
+        let (amount, format) = match letters(suffix)? {
+            (_, bits, Format::BinarySi) => {
+                (Decimal::new(value.checked_mul(1 << bits)?.into(), 0), Format::BinarySi)
+            }
+            (_, scale, format) => (Decimal::new(value.into(), scale), format),
+        };
+        Some(Self { amount, format, text: None })
+    }
+
+    fn parse_any(text: &str) -> Result<Self, QuantityError> {
         if text.is_empty() {
             return Err(QuantityError::Format);
         }
@@ -97,7 +118,9 @@ impl Quantity {
     /// Reads a quantity from JSON, where it is a string or a number.
     pub fn from_tree(tree: &json_tree::Value) -> Result<Self, QuantityError> {
         match tree {
-            json_tree::Value::String(text) => Self::parse(text.trim()),
+            json_tree::Value::String(text) => {
+                Self::parse_whole(text).map_or_else(|| Self::parse_any(text.trim()), Ok)
+            }
             other => Self::parse(&other.to_string()),
         }
     }
@@ -320,31 +343,28 @@ fn split_digits(text: &str) -> (&str, &str) {
 
 /// Returns the base, the exponent and the family of a suffix.
 fn interpret(suffix: &str) -> Result<(i32, i32, Format), QuantityError> {
-    const DECIMAL: [(&str, i32); 10] = [
-        ("", 0),
-        ("n", -9),
-        ("u", -6),
-        ("m", -3),
-        ("k", 3),
-        ("M", 6),
-        ("G", 9),
-        ("T", 12),
-        ("P", 15),
-        ("E", 18),
-    ];
-    const BINARY: [(&str, i32); 6] = [("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40), ("Pi", 50), ("Ei", 60)];
-    let find =
-        |table: &[(&str, i32)]| table.iter().find(|(name, _)| *name == suffix).map(|(_, exponent)| *exponent);
-    if let Some(exponent) = find(&DECIMAL) {
-        return Ok((10, exponent, Format::DecimalSi));
-    }
-    if let Some(exponent) = find(&BINARY) {
-        return Ok((2, exponent, Format::BinarySi));
+    if let Some(known) = letters(suffix) {
+        return Ok(known);
     }
     let exponent = suffix.strip_prefix(['e', 'E']).and_then(|digits| digits.parse::<i64>().ok());
     match exponent.and_then(|exponent| i32::try_from(exponent).ok()) {
         Some(exponent) if exponent.abs() < 1_000_000 => Ok((10, exponent, Format::DecimalExponent)),
         _ => Err(QuantityError::Suffix),
+    }
+}
+
+/// The same for a suffix without digits.
+fn letters(suffix: &str) -> Option<(i32, i32, Format)> {
+    let step =
+        |letter: u8, letters: &[u8]| letters.iter().position(|own| *own == letter).map(|at| at as i32 + 1);
+    match *suffix.as_bytes() {
+        [] => Some((10, 0, Format::DecimalSi)),
+        [letter] => {
+            let thousands = step(letter, b"mun").map(|step| -step).or_else(|| step(letter, b"kMGTPE"))?;
+            Some((10, 3 * thousands, Format::DecimalSi))
+        }
+        [letter, b'i'] => Some((2, 10 * step(letter, b"KMGTPE")?, Format::BinarySi)),
+        _ => None,
     }
 }
 
@@ -374,6 +394,18 @@ mod tests {
             Err(error) => error.to_string(),
         };
         assert_eq!(got, expected, "{text:?}");
+    }
+
+    #[test]
+    fn whole_numbers_are_read_like_all_others() {
+        let suffixes = ["", "n", "u", "m", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+        let large = (3..18).flat_map(|power| [1, 7, 8].map(|digit| digit * 10_i64.pow(power)));
+        let numbers = (1..130).chain(large).chain((8..59).flat_map(|bits| [1 << bits, (1 << bits) + 1]));
+        for text in numbers.flat_map(|number| suffixes.map(|suffix| format!("{number}{suffix}"))) {
+            let (short, general) = (Quantity::parse(&text).unwrap(), Quantity::parse_any(&text).unwrap());
+            let facts = |of: &Quantity| (of.amount.mantissa, of.amount.scale, of.format, of.to_string());
+            assert_eq!(facts(&short), facts(&general), "{text}");
+        }
     }
 
     #[test]

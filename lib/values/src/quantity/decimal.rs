@@ -22,8 +22,8 @@ impl Decimal {
     /// Returns the number in units of 10^`scale`, or `None` if it overflows or is not a whole number of units.
     fn exactly(&self, scale: i32) -> Option<i128> {
         let shift = u32::try_from(self.scale.checked_sub(scale)?).ok()?;
-        if self.mantissa == 0 {
-            return Some(0);
+        if self.mantissa == 0 || shift == 0 {
+            return Some(self.mantissa);
         }
         self.mantissa.checked_mul(power(shift)?)
     }
