@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use json_tree::{Map, Value};
+use json_tree::{Key, Map, Value};
 
 /// The value at a dotted path, or `None` when it is absent or null.
 pub fn at<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
-    names(path).try_fold(tree, |value, name| value.get(name)).filter(|value| !value.is_null())
+    tree.at(path).filter(|value| !value.is_null())
 }
 
 /// The names in a path. They are so short that a plain loop finds their ends faster than `split('.')` does.
@@ -74,18 +74,24 @@ pub fn set_default(tree: &mut Value, path: &str, value: impl Into<Value>) {
     }
 }
 
-/// Removes and returns the value at a path. The parent objects are kept.
+/// Removes and returns the value at a path. The parent objects are kept, and stay shared if there is no value.
 pub fn remove(tree: &mut Value, path: &str) -> Option<Value> {
+    tree.at(path)?;
     let (parent, name) = match path.rsplit_once('.') {
-        Some((parent, name)) => (at_mut(tree, parent)?, name),
+        Some((parent, name)) => (descend(tree, parent)?, name),
         None => (tree, path),
     };
     parent.as_object_mut()?.remove(name)
 }
 
-/// A mutable reference to the value at a path.
+/// A mutable reference to the value at a path. The parent objects stay shared if there is none.
 pub fn at_mut<'a>(tree: &'a mut Value, path: &str) -> Option<&'a mut Value> {
-    names(path).try_fold(tree, |value, name| value.get_mut(name)).filter(|value| !value.is_null())
+    at(tree, path)?;
+    descend(tree, path)
+}
+
+fn descend<'a>(tree: &'a mut Value, path: &str) -> Option<&'a mut Value> {
+    names(path).try_fold(tree, |value, name| value.get_mut(name))
 }
 
 /// The list at a path as a mutable slice; empty when absent.
@@ -95,11 +101,14 @@ pub fn list_at_mut<'a>(tree: &'a mut Value, path: &str) -> &'a mut [Value] {
 
 /// Copies the value at `path` from `old` to `new`, or removes it from `new` when `old` has none.
 pub fn carry_over(new: &mut Value, old: &Value, path: &str) {
-    match at(old, path) {
-        // In most updates the value is unchanged, and comparing is cheaper than copying.
-        value @ Some(_) if value == at(new, path) => {}
-        Some(value) => set(new, path, value.clone()),
-        None => drop(remove(new, path)),
+    let Some(value) = at(old, path) else { return drop(remove(new, path)) };
+    let is_there = match (value, at(new, path)) {
+        // An equal map is replaced too: later steps then skip it, because it is shared.
+        (Value::Object(old), Some(Value::Object(own))) => old.is_copy_of(own),
+        (_, own) => own == Some(value),
+    };
+    if !is_there {
+        set(new, path, value.clone());
     }
 }
 
@@ -120,11 +129,13 @@ pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
         (Some(only), None) | (None, Some(only)) => is_empty(only),
         (Some(Value::Object(left)), Some(Value::Object(right))) => {
             // Each key once: comparing the common keys twice would double the work at every level.
-            let only_right = right.keys().filter(|key| !left.contains_key(key));
-            left.keys().chain(only_right).all(|key| {
-                let (left, right) = (left.get(key), right.get(key));
+            let same_in_right = |(key, left): (&Key, &Value)| {
+                let (left, right) = (Some(left), right.get_key(key));
                 same(left, right) || (holds_quantities(key) && same_quantities(left, right))
-            })
+            };
+            left.is_copy_of(right)
+                || (left.members().all(same_in_right)
+                    && right.members().all(|(key, right)| is_empty(right) || left.get_key(key).is_some()))
         }
         (Some(Value::Array(left)), Some(Value::Array(right))) => {
             left.len() == right.len()
@@ -220,6 +231,23 @@ mod tests {
         assert_eq!(tree, json!({"a": {"d": 4}}));
         carry_over(&mut tree, &json!({}), "a");
         assert_eq!(tree, json!({}));
+    }
+
+    #[test]
+    fn maps_stay_shared_unless_they_change() {
+        let old = json!({"spec": {"a": {"b": 1}, "none": null}});
+        let is_shared =
+            |new: &Value, path| map_at(new, path).unwrap().is_shared_with(map_at(&old, path).unwrap());
+        let mut new = old.clone();
+        assert_eq!(remove(&mut new, "spec.a.missing"), None);
+        assert_eq!(at_mut(&mut new, "spec.none"), None);
+        carry_over(&mut new, &old, "spec.a");
+        assert!(is_shared(&new, "spec"));
+        assert_eq!(remove(&mut new, "spec.none"), Some(Value::Null));
+
+        let mut equal = json!({"spec": {"a": {"b": 1}}});
+        carry_over(&mut equal, &old, "spec.a");
+        assert!(is_shared(&equal, "spec.a"));
     }
 
     #[test]
