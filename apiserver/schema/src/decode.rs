@@ -1,7 +1,7 @@
 //! Decoding of JSON and YAML with Go's error messages, and conversion to the form that a schema requires.
 //!
-//! Most callers use [`typed`], which does everything that a request body needs. Its parts [`json`], [`yaml`] and
-//! [`conform`] are for callers that change the tree in between or have no schema.
+//! [`ordinary`] decodes most request bodies in one pass, and [`complete`] does the same for the result of a patch. The general
+//! steps [`json`], [`yaml`] and [`conform`] handle everything else, and [`typed`] reports their errors in the order of the text.
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/runtime/serializer/json`, `sigs.k8s.io/json`.
 
@@ -9,6 +9,7 @@ mod conform;
 pub(crate) mod custom;
 mod empties;
 mod leaf;
+pub(crate) mod one_pass;
 mod order;
 mod position;
 mod scan;
@@ -19,10 +20,13 @@ use std::sync::LazyLock;
 
 use crate::Tree;
 use crate::budget::{Budget, Excess};
+use crate::default::DefaultsError;
 use crate::go::quote;
 use crate::node::Schema;
 
 pub use empties::Empties;
+use one_pass::Defaults;
+pub use one_pass::Ordinary;
 
 /// The format of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +99,58 @@ pub struct Decoded {
     pub strict: Vec<String>,
 }
 
+/// What [`complete`] has removed from a tree.
+#[derive(Debug)]
+pub struct Completed {
+    /// The paths of the unknown fields, as [`conform`] returns them.
+    pub unknown: Vec<String>,
+    /// The empty lists and maps that were left out.
+    pub empties: Empties,
+}
+
+/// The reason why [`complete`] refuses a tree.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CompleteError {
+    /// The tree cannot be conformed.
+    #[error(transparent)]
+    Type(#[from] TypeError),
+    /// The defaults of a custom resource are too large.
+    #[error(transparent)]
+    Defaults(#[from] DefaultsError),
+}
+
+/// Reads the JSON of a built-in kind, conforms it and sets the defaults of the schema. Returns `None` if anything is unusual,
+/// such as an error or an unknown field; the general steps then have the result or the error.
+pub fn ordinary(schema: &Schema, bytes: &[u8]) -> Option<Ordinary> {
+    one_pass::json::read(Some(schema), bytes)
+}
+
+/// Notes the [`Empties`] of a changed object, conforms it and sets the defaults of the schema. Maps that it shares with `old`
+/// are neither visited nor copied, so `old` must be conformed and have its defaults, or be null.
+pub fn complete(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<Completed, CompleteError> {
+    if schema.custom.is_none()
+        && let Some(ordinary) = one_pass::tree::read(schema, tree, old, Defaults::Set)
+    {
+        *tree = ordinary.tree;
+        return Ok(Completed { unknown: Vec::new(), empties: ordinary.empties });
+    }
+    let empties = Empties::of(schema, tree);
+    let unknown = conform_in_place(schema, tree, old)?;
+    crate::default::apply(schema, tree)?;
+    Ok(Completed { unknown, empties })
+}
+
+/// Like [`conform`], with the treatment of `old` that [`complete`] has.
+pub fn conform_changes(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<Vec<String>, TypeError> {
+    if schema.custom.is_none()
+        && let Some(ordinary) = one_pass::tree::read(schema, tree, old, Defaults::Leave)
+    {
+        *tree = ordinary.tree;
+        return Ok(Vec::new());
+    }
+    conform_in_place(schema, tree, old)
+}
+
 /// Decodes a body for a schema.
 pub fn typed(schema: &Schema, syntax: Syntax, bytes: &[u8]) -> Result<Decoded, DecodeError> {
     let (mut tree, duplicates) = match syntax {
@@ -122,7 +178,10 @@ pub fn typed(schema: &Schema, syntax: Syntax, bytes: &[u8]) -> Result<Decoded, D
 /// Reads JSON within [`crate::budget::DOCUMENT`]. Also returns the paths of the first duplicate fields (`data.a`), where the last
 /// value is used.
 pub fn json(bytes: &[u8]) -> Result<(Tree, Vec<String>), DecodeError> {
-    scan::read(bytes).map_err(DecodeError::Syntax)
+    match one_pass::json::read(None, bytes) {
+        Some(ordinary) => Ok((ordinary.tree, Vec::new())),
+        None => scan::read(bytes).map_err(DecodeError::Syntax),
+    }
 }
 
 /// Reads the first document of a YAML text. If there are duplicate keys, the last value is used, and the list contains
@@ -138,8 +197,12 @@ pub fn yaml(bytes: &[u8]) -> Result<(Tree, Vec<String>), DecodeError> {
 /// `metadata.managedFields` remains, because it asks [`crate::fields::update_managers`] to stop tracking the object's
 /// managers.
 pub fn conform(schema: &Schema, tree: &mut Tree) -> Result<Vec<String>, TypeError> {
+    conform_in_place(schema, tree, &Tree::Null)
+}
+
+fn conform_in_place(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<Vec<String>, TypeError> {
     if let Some(structural) = &schema.custom {
-        return custom::conform(structural, tree);
+        return custom::conform(structural, tree, old);
     }
     let mut conformer = conform::Conformer::default();
     conformer.value(schema, tree, None);
@@ -149,11 +212,12 @@ pub fn conform(schema: &Schema, tree: &mut Tree) -> Result<Vec<String>, TypeErro
     }
 }
 
+static OBJECT_META: LazyLock<&Schema> =
+    LazyLock::new(|| crate::definition(crate::node::OBJECT_META).expect("the tables contain it"));
+
 /// Converts the metadata of an object whose other fields have no Go type. Returns the paths of the unknown fields
 /// (`metadata.foo`).
 fn metadata(tree: &mut Tree, growth: &mut Budget) -> Result<Vec<String>, TypeError> {
-    static OBJECT_META: LazyLock<&Schema> =
-        LazyLock::new(|| crate::definition(crate::node::OBJECT_META).expect("the tables contain it"));
     let mut conformer = conform::Conformer { growth: growth.clone(), ..Default::default() };
     let place = position::Position { parent: None, step: scan::Step::Key("metadata"), owner: None };
     conformer.value(&OBJECT_META, tree, Some(&place));

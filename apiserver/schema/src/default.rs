@@ -5,6 +5,7 @@
 
 use crate::budget::Excess;
 use crate::node::{Field, Schema, Shape, Struct};
+use crate::shared::{is_shared, old_item, old_member};
 use crate::{Object, Tree};
 
 /// Sets missing fields to their static defaults in the complete tree.
@@ -16,10 +17,18 @@ use crate::{Object, Tree};
 /// # Errors
 /// The defaults of a custom resource exceed [`crate::budget::GROWTH`]. The tree is then unchanged.
 pub fn apply(schema: &Schema, tree: &mut Tree) -> Result<(), DefaultsError> {
+    apply_changes(schema, tree, &Tree::Null)
+}
+
+/// Like [`apply`]. A built-in kind skips the maps that it shares with `old`, which must have its defaults or be null.
+///
+/// # Errors
+/// Those of [`apply`].
+pub fn apply_changes(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<(), DefaultsError> {
     match &schema.custom {
         Some(custom) => custom.add_defaults(tree).map_err(DefaultsError),
         None => {
-            built_in(schema, tree);
+            add(schema, tree, Some(old));
             Ok(())
         }
     }
@@ -32,44 +41,90 @@ pub struct DefaultsError(Excess);
 
 /// Like [`apply`], for a built-in kind. Its defaults are few and small.
 pub fn built_in(schema: &Schema, tree: &mut Tree) {
+    add(schema, tree, None);
+}
+
+/// Sets the defaults of a field that has a value, and those below it.
+pub(crate) fn of_present(field: &Field, value: &mut Tree, old: Option<&Tree>) {
+    if let Some(default) = meaningful(field).filter(|_| counts_as_missing(field, value)) {
+        *value = default.clone();
+    }
+    add(&field.child, value, old);
+}
+
+/// Changes only the maps on the paths to missing defaults, so that the others stay shared.
+fn add(schema: &Schema, tree: &mut Tree, old: Option<&Tree>) {
+    if !lacks_default(schema, tree, old) {
+        return;
+    }
     match (&schema.shape, tree) {
-        (Shape::Struct(inner), Tree::Object(object)) => structure(inner, object),
+        (Shape::Struct(inner), Tree::Object(object)) => structure(inner, object, old),
         (Shape::Map(map), Tree::Object(object)) => {
-            object.values_mut().for_each(|value| built_in(&map.value, value))
+            object.iter_mut().for_each(|(key, value)| add(&map.value, value, old_member(old, key, value)));
         }
         (Shape::List(list), Tree::Array(items)) => {
-            items.iter_mut().for_each(|item| built_in(&list.item, item))
+            let items = items.iter_mut().enumerate();
+            items.for_each(|(index, item)| add(&list.item, item, old_item(old, index, item)));
         }
-        (Shape::Either { object, .. }, tree @ Tree::Object(_)) => built_in(object, tree),
-        (Shape::Either { other, .. }, tree) => built_in(other, tree),
+        (Shape::Either { object, other }, tree) => {
+            add(if tree.is_object() { object } else { other }, tree, old)
+        }
         _ => {}
     }
 }
 
-fn structure(inner: &Struct, object: &mut Object) {
-    let mut fields = inner.fields.iter().peekable();
+fn structure(inner: &Struct, object: &mut Object, old: Option<&Tree>) {
     for (key, value) in object.iter_mut() {
-        while fields.next_if(|field| *field.name < **key).is_some() {}
-        if let Some(field) = fields.next_if(|field| *field.name == **key) {
-            if let Some(default) = meaningful(field)
-                && (value.is_null() || value.as_str() == Some(""))
-                && !field.omission.pointer
-            {
-                *value = default.clone();
-            }
-            built_in(&field.child, value);
+        if let Some(field) = inner.field(key) {
+            of_present(field, value, old_member(old, key, value));
         }
     }
     for field in &inner.fields {
         if let Some(default) = meaningful(field)
             && !object.contains_key(&field.name)
         {
-            object.insert(String::from(&*field.name), default.clone());
+            object.put(field.key.clone(), default.clone());
         }
     }
 }
 
-fn meaningful(field: &Field) -> Option<&Tree> {
+fn lacks_default(schema: &Schema, tree: &Tree, old: Option<&Tree>) -> bool {
+    let is_nested = |(_, value): &(&String, &Tree)| value.is_object() || value.is_array();
+    match (&schema.shape, tree) {
+        _ if is_shared(tree, old) => false,
+        (Shape::Struct(inner), Tree::Object(object)) => {
+            let is_missing = |field: &Field| {
+                meaningful(field).is_some()
+                    && object.get(&field.name).is_none_or(|value| counts_as_missing(field, value))
+            };
+            inner.fields.iter().any(is_missing)
+                || object.iter().filter(is_nested).any(|(key, value)| {
+                    let below =
+                        |field: &Field| lacks_default(&field.child, value, old_member(old, key, value));
+                    inner.field(key).is_some_and(below)
+                })
+        }
+        (Shape::Map(map), Tree::Object(object)) => {
+            let mut nested = object.iter().filter(is_nested);
+            nested.any(|(key, value)| lacks_default(&map.value, value, old_member(old, key, value)))
+        }
+        (Shape::List(list), Tree::Array(items)) => {
+            let mut items = items.iter().enumerate();
+            items.any(|(index, item)| lacks_default(&list.item, item, old_item(old, index, item)))
+        }
+        (Shape::Either { object, other }, _) => {
+            lacks_default(if tree.is_object() { object } else { other }, tree, old)
+        }
+        _ => false,
+    }
+}
+
+fn counts_as_missing(field: &Field, value: &Tree) -> bool {
+    !field.omission.pointer && (value.is_null() || value.as_str() == Some(""))
+}
+
+/// Returns the default of a field, unless it is the value that Go prints anyway.
+pub(crate) fn meaningful(field: &Field) -> Option<&Tree> {
     field.default.as_ref().filter(|default| match default {
         Tree::Null => false,
         Tree::Bool(_) | Tree::Number(_) | Tree::String(_) if field.omission.pointer => true,

@@ -18,6 +18,7 @@ pub mod openapi;
 pub mod patch;
 pub mod protobuf;
 pub mod selectors;
+mod shared;
 pub mod structural;
 
 pub use equality::semantic_equal;

@@ -13,17 +13,20 @@
 
 mod builtin;
 mod custom;
+mod names;
 
 use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
+use json_tree::Key;
 use k8s::tables::Omission;
 
 use crate::structural::Structural;
 use crate::{ListKind, Tree};
 
 pub use builtin::{definition, kind};
+pub(crate) use names::{NAMES_MAX, Names};
 
 /// The name of the definition of object metadata.
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
@@ -96,6 +99,23 @@ pub struct Struct {
     pub preserve_unknown: bool,
     /// The indexes in `fields` of the fields that Go prints even if they are not set.
     pub(crate) always: Vec<usize>,
+    /// The index of the names, built on first use.
+    pub(crate) names: OnceLock<Names>,
+    /// The fields that get a value if they are missing, found on first use.
+    pub(crate) fills: OnceLock<Box<[Fill]>>,
+}
+
+/// The value of a missing field.
+#[derive(Debug)]
+pub(crate) struct Fill {
+    /// The index of the field.
+    pub(crate) position: usize,
+    /// What Go prints, if it prints the field.
+    pub(crate) zero: Option<Tree>,
+    /// The value with the static defaults.
+    pub(crate) defaulted: Tree,
+    /// A bound for the size of both, in values.
+    pub(crate) weight: usize,
 }
 
 /// A field of a struct.
@@ -103,6 +123,8 @@ pub struct Struct {
 pub struct Field {
     /// The name in JSON.
     pub name: Box<str>,
+    /// The name as the key of a map.
+    pub key: Key,
     /// The schema of the value.
     pub child: Child,
     /// Whether the published schema requires the field.
@@ -196,13 +218,23 @@ impl Schema {
 impl Struct {
     /// Returns the field with this name. Names are case sensitive.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        self.fields.binary_search_by(|field| (*field.name).cmp(name)).ok().map(|at| &self.fields[at])
+        self.position(name).map(|at| &self.fields[at])
+    }
+
+    /// Returns the index in `fields` of the field with this name.
+    pub fn position(&self, name: &str) -> Option<usize> {
+        if self.fields.len() > NAMES_MAX {
+            return self.fields.binary_search_by(|field| (*field.name).cmp(name)).ok();
+        }
+        let names = self.names.get_or_init(|| Names::new(self.fields.iter().map(|field| &*field.name)));
+        names.find(name.as_bytes(), |at| &self.fields[at].name)
     }
 }
 
 impl Deref for Child {
     type Target = Schema;
 
+    #[inline]
     fn deref(&self) -> &Schema {
         match self {
             Child::Owned(schema) => schema,

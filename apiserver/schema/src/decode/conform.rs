@@ -113,7 +113,7 @@ impl Conformer {
             if !object.contains_key(&field.name) {
                 let zero = unset(field);
                 self.growth.tree(&zero, 0)?;
-                object.insert(String::from(&*field.name), zero);
+                object.put(field.key.clone(), zero);
             }
         }
         Ok(())
@@ -137,6 +137,11 @@ impl Conformer {
             || resets_managers(here)
             || differs_from_missing(here)
     }
+}
+
+/// Returns whether an empty list with this name remains at some places, although Go does not print it.
+pub(super) fn may_stay_empty(name: &str) -> bool {
+    matches!(name, "managedFields" | "policies")
 }
 
 /// Returns whether this is an empty list of managers at the root, which has a meaning although Go does not print it.
@@ -171,14 +176,14 @@ pub(super) fn zero(schema: &Schema) -> Tree {
         Shape::Quantity => Tree::String("0".to_owned()),
         Shape::Struct(inner) => {
             let always = inner.always.iter().map(|&index| &inner.fields[index]);
-            Tree::Object(values::object(always.map(|field| (String::from(&*field.name), unset(field)))))
+            Tree::Object(Object::from_sorted(always.map(|field| (field.key.clone(), unset(field))), 0))
         }
         _ => Tree::Null,
     }
 }
 
 /// Returns whether Go's encoder regards the value as empty. Structs never are.
-fn is_empty(schema: &Schema, value: &Tree) -> bool {
+pub(super) fn is_empty(schema: &Schema, value: &Tree) -> bool {
     match (&schema.shape, value) {
         (Shape::String | Shape::Bytes, Tree::String(text)) => text.is_empty(),
         (Shape::Boolean, Tree::Bool(flag)) => !flag,

@@ -3,23 +3,45 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/apiserver/schema/objectmeta`.
 
-use super::TypeError;
+use super::one_pass::{self, Defaults};
+use super::{OBJECT_META, TypeError};
 use crate::budget::{self, Budget, FINDINGS_MAX, GROWTH};
 use crate::structural::Structural;
 use crate::{Tree, double};
 
 /// Converts metadata to its typed form, and removes unknown fields and nulls without a meaning. Returns the paths of the
 /// unknown fields in upstream's order.
-pub(crate) fn conform(schema: &Structural, tree: &mut Tree) -> Result<Vec<String>, TypeError> {
+pub(crate) fn conform(schema: &Structural, tree: &mut Tree, old: &Tree) -> Result<Vec<String>, TypeError> {
     let mut growth = Budget::new(GROWTH);
-    let mut unknown = match tree.get_mut("metadata") {
-        Some(metadata) => super::metadata(metadata, &mut growth)?,
-        None => Vec::new(),
-    };
+    let mut unknown = Vec::new();
+    if let Some(metadata) = tree.get_mut("metadata") {
+        // The metadata of embedded objects has one budget with that of the resource, which only the general step counts.
+        let in_one_pass = || one_pass::tree::read(&OBJECT_META, metadata, &old["metadata"], Defaults::Leave);
+        match (!schema.holds_embedded).then(in_one_pass).flatten() {
+            Some(ordinary) => *metadata = ordinary.tree,
+            None => unknown = super::metadata(metadata, &mut growth)?,
+        }
+    }
     unknown.extend(schema.prune(tree));
     EmbeddedObjects { unknown: &mut unknown, growth }.below(schema, tree, "")?;
-    whole_numbers(tree);
+    let has_doubles = |(key, value): (&String, &Tree)| has_whole_double(value, key == "metadata");
+    if tree.as_object().is_none_or(|object| object.iter().any(has_doubles)) {
+        whole_numbers(tree);
+    }
     Ok(unknown)
+}
+
+/// Whether [`whole_numbers`] may change a value. The maps of metadata that are still text have no doubles.
+fn has_whole_double(tree: &Tree, is_metadata: bool) -> bool {
+    match tree {
+        Tree::Object(object) if is_metadata && object.text().is_some() => false,
+        Tree::Object(object) => object.values().any(|value| has_whole_double(value, is_metadata)),
+        Tree::Array(items) => items.iter().any(|item| has_whole_double(item, is_metadata)),
+        Tree::Number(number) => {
+            number.is_f64() && number.as_f64().is_some_and(|double| double.fract() == 0.0)
+        }
+        _ => false,
+    }
 }
 
 /// Converts doubles without a fraction to integers, as Go prints them.

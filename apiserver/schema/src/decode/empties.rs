@@ -13,7 +13,7 @@ use crate::{Object, Tree};
 
 /// Upstream has no internal type for label selectors. Its error messages therefore contain their JSON encoding, which
 /// has no empty lists.
-const SELECTOR: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.LabelSelector";
+pub(super) const SELECTOR: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.LabelSelector";
 
 /// The empty lists and maps of a tree, with their positions.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -60,6 +60,29 @@ impl Empties {
             }
         }
         tree
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn truncate(&mut self, length: usize) {
+        self.0.truncate(length);
+    }
+
+    /// Adds a value whose position follows from the inside out, through [`Self::prepend`].
+    pub(super) fn add(&mut self, value: Tree) {
+        self.0.push(Empty { way: Vec::new(), value });
+    }
+
+    /// Puts a step before the positions of the values from `first` on, and returns its size in values and bytes. A long key
+    /// above many values is not copied, and the size is then beyond every limit.
+    pub(super) fn prepend(&mut self, first: usize, step: Step<'_>) -> usize {
+        let size = (self.0.len() - first) * (1 + key_bytes(&step));
+        if size <= GROWTH.values {
+            self.0[first..].iter_mut().for_each(|empty| empty.way.insert(0, owned(&step)));
+        }
+        size
     }
 
     fn collect<'a>(&mut self, schema: &Schema, tree: &'a Tree, way: &mut Vec<Step<'a>>, growth: &mut Budget) {

@@ -29,6 +29,7 @@ pub(super) fn conform(schema: &Schema, tree: &mut Tree, at: Option<&Position<'_>
             }
             Ok(())
         }
+        (Shape::Bytes, Tree::String(text)) if is_plain_base64(text.as_bytes()) => Ok(()),
         (Shape::Bytes, Tree::String(text)) => {
             if let Some(canonical) = canonical_base64(text)? {
                 *tree = Tree::String(canonical);
@@ -42,6 +43,7 @@ pub(super) fn conform(schema: &Schema, tree: &mut Tree, at: Option<&Position<'_>
             Ok(())
         }
         (Shape::IntOrString, _) => Err(mismatch(schema, "int32", tree, at)),
+        (Shape::Quantity, Tree::String(text)) if is_plain_quantity(text) => Ok(()),
         (Shape::Quantity, _) => quantity(tree),
         (Shape::Time | Shape::MicroTime, Tree::String(text)) => {
             let micro = matches!(schema.shape, Shape::MicroTime);
@@ -53,6 +55,29 @@ pub(super) fn conform(schema: &Schema, tree: &mut Tree, at: Option<&Position<'_>
         (Shape::Time | Shape::MicroTime, _) => Err(mismatch(schema, "string", tree, at)),
         _ => Err(mismatch(schema, &schema.go, tree, at)),
     }
+}
+
+/// Recognizes most canonical quantities without parsing them: whole numbers that no larger suffix can shorten.
+fn is_plain_quantity(text: &str) -> bool {
+    let (digits, suffix) = text.split_at(text.bytes().take(9).take_while(u8::is_ascii_digit).count());
+    let step = match suffix {
+        "" | "m" | "k" | "M" | "G" => 1000,
+        "Ki" | "Mi" | "Gi" => 1024,
+        _ => return false,
+    };
+    text == "0" || (!digits.starts_with('0') && digits.parse::<u32>().is_ok_and(|number| number % step != 0))
+}
+
+/// Recognizes canonical base64 without decoding it: it has its padding, and the unused bits are zero.
+fn is_plain_base64(text: &[u8]) -> bool {
+    let digits = match text {
+        [digits @ .., last, b'=', b'='] if b"AQgw".contains(last) => digits,
+        [digits @ .., last, b'='] if b"AEIMQUYcgkosw048".contains(last) => digits,
+        digits => digits,
+    };
+    let is_digit =
+        |byte: u8| ((byte | 0x20).wrapping_sub(b'a') < 26) | (byte.wrapping_sub(b'/') < 11) | (byte == b'+');
+    text.len().is_multiple_of(4) && digits.iter().fold(true, |all, byte| all & is_digit(*byte))
 }
 
 fn mismatch(schema: &Schema, go: &str, tree: &Tree, at: Option<&Position<'_>>) -> TypeError {
@@ -140,6 +165,30 @@ fn base64_error_at(text: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(1000))]
+
+        #[test]
+        fn a_plain_quantity_is_canonical(text in "([0-9]{0,10}|[0-9]{1,4}000|1024|2048|64|1048576|999999488)(|m|k|M|G|Ki|Mi|Gi|Ti|K)") {
+            let printed = Quantity::parse(&text).map(|quantity| quantity.to_string());
+            prop_assert!(!is_plain_quantity(&text) || printed == Ok(text));
+        }
+
+        #[test]
+        fn plain_base64_is_canonical(text in "([A-Za-z0-9+/]{4}){0,2}([A-Za-z0-9+/][*-{]{1,3})?={0,2}") {
+            prop_assert_eq!(is_plain_base64(text.as_bytes()), canonical_base64(&text) == Ok(None));
+        }
+    }
+
+    #[test]
+    fn usual_quantities_are_plain() {
+        assert!(
+            ["0", "2", "100m", "64Mi", "16393216001"].map(is_plain_quantity)
+                == [true, true, true, true, false]
+        );
+    }
 
     #[test]
     fn base64_is_converted_or_refused_with_the_position() {

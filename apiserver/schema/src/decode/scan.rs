@@ -6,6 +6,8 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
+use json_tree::plain_len;
+
 use crate::budget::{self, Budget, DOCUMENT, Excess, FINDINGS_MAX, PATH_BYTES_MAX};
 use crate::{Object, Tree};
 
@@ -15,6 +17,18 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
     let tree = scanner.value(None)?;
     scanner.end()?;
     Ok((tree, scanner.duplicates.texts))
+}
+
+/// Reads the string at the start of a text. Also returns its length in the text.
+pub(super) fn leading_string(bytes: &[u8]) -> Option<(Cow<'_, str>, usize)> {
+    let mut scanner = Scanner::new(bytes);
+    Some((scanner.string().ok()?, scanner.at))
+}
+
+/// Reads the number at the start of a text. Also returns its length in the text.
+pub(super) fn leading_number(bytes: &[u8]) -> Option<(Tree, usize)> {
+    let mut scanner = Scanner::new(bytes);
+    Some((scanner.number().ok()?, scanner.at))
 }
 
 /// The first distinct findings about a text.
@@ -261,8 +275,7 @@ impl<'a> Scanner<'a> {
     fn string(&mut self) -> Result<Cow<'a, str>, String> {
         self.at += 1;
         let start = self.at;
-        let plain = self.bytes[start..].iter().position(|&byte| byte == b'"' || byte == b'\\' || byte < 0x20);
-        self.at = plain.map_or(self.bytes.len(), |length| start + length);
+        self.at += plain_len(&self.bytes[start..]);
         if self.byte() == b'"' {
             let text = &self.bytes[start..self.at];
             self.at += 1;
@@ -284,9 +297,11 @@ impl<'a> Scanner<'a> {
                     return Ok(());
                 }
                 b'\\' => self.escape(text)?,
-                byte if byte >= 0x20 => {
-                    text.push(byte);
-                    self.at += 1;
+                0x20.. => {
+                    let rest = &self.bytes[self.at..];
+                    let length = plain_len(rest);
+                    text.extend_from_slice(&rest[..length]);
+                    self.at += length;
                 }
                 _ => return Err(self.unexpected("in string literal")),
             }

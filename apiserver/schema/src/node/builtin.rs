@@ -83,7 +83,7 @@ fn structure(name: &str, own: FieldRow, rows: impl Iterator<Item = FieldRow>) ->
     fields.sort_by(|a, b| a.name.cmp(&b.name));
     let always = (0..fields.len()).filter(|&at| always_printed(&fields[at])).collect();
     let atomic = extensions(own.extensions).get("map-type").is_some_and(|kind| kind == "atomic");
-    Shape::Struct(Struct { fields, atomic, preserve_unknown: false, always })
+    Shape::Struct(Struct { fields, atomic, always, ..Struct::default() })
 }
 
 /// Returns whether Go prints the field even if it is not set. Go leaves a field out only if its tag allows this and its
@@ -110,6 +110,7 @@ fn field(definition: &str, row: FieldRow, omissions: &HashMap<&'static str, Omis
     let omission = omissions.get(row.name).copied();
     Field {
         name: row.name.into(),
+        key: row.name.into(),
         child,
         required: row.required,
         default: static_default(row.default),

@@ -52,7 +52,7 @@ fn object(schema: &Structural) -> Shape {
                 fields,
                 atomic: schema.atomic,
                 preserve_unknown: schema.preserve_unknown,
-                always: Vec::new(),
+                ..Struct::default()
             })
         }
     }
@@ -74,6 +74,7 @@ fn field(name: &str, schema: &Structural) -> Field {
 fn bare(name: &str, child: Child) -> Field {
     Field {
         name: name.into(),
+        key: name.into(),
         child,
         required: false,
         default: None,

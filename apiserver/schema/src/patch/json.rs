@@ -5,6 +5,7 @@
 //!
 //! Upstream: `gopkg.in/evanphx/json-patch.v4`.
 
+use std::borrow::Cow;
 use std::sync::OnceLock;
 
 use k8s::tables::Omission;
@@ -92,7 +93,7 @@ impl JsonPatcher {
         let (parent, key) = parent(document, path)?;
         match parent {
             Tree::Object(object) => {
-                object.insert(key, value);
+                object.put(key.into(), value);
             }
             Tree::Array(items) if key == "-" => items.push(value),
             Tree::Array(items) => {
@@ -170,6 +171,7 @@ fn node(go: &str, shape: Shape) -> Child {
 fn field(name: &str, child: Child) -> Field {
     Field {
         name: name.into(),
+        key: name.into(),
         child,
         required: false,
         default: None,
@@ -191,7 +193,7 @@ fn replace(document: &mut Tree, path: &str, value: Tree) -> PatchResult<()> {
     let (parent, key) = parent(document, path)?;
     match parent {
         Tree::Object(object) => {
-            object.insert(key, value);
+            object.put(key.into(), value);
         }
         Tree::Array(items) => {
             let at = index(&key, items.len())?;
@@ -202,28 +204,31 @@ fn replace(document: &mut Tree, path: &str, value: Tree) -> PatchResult<()> {
     Ok(())
 }
 
-fn test(document: &mut Tree, path: &str, value: &Tree) -> PatchResult<()> {
-    let found = if path.is_empty() { Some(&*document) } else { get(document, path)? };
+fn test(document: &Tree, path: &str, value: &Tree) -> PatchResult<()> {
+    let found = if path.is_empty() { Some(document) } else { get(document, path)? };
     if found.unwrap_or(&Tree::Null) == value { Ok(()) } else { Err(PatchError::Refused) }
 }
 
 /// Returns the value at a path, or `None` if the last key is missing in an object.
-fn get<'a>(document: &'a mut Tree, path: &str) -> PatchResult<Option<&'a Tree>> {
-    let (parent, key) = parent(document, path)?;
-    match parent {
-        Tree::Object(object) => Ok(object.get(&key)),
-        Tree::Array(items) => index(&key, items.len()).map(|at| items.get(at)),
+fn get<'a>(document: &'a Tree, path: &str) -> PatchResult<Option<&'a Tree>> {
+    let (way, key) = steps(path)?;
+    let member = |parent: &'a Tree, key: &str| match parent {
+        Tree::Object(object) => Ok(object.get(key)),
+        Tree::Array(items) => index(key, items.len()).map(|at| items.get(at)),
         _ => Err(PatchError::Refused),
+    };
+    let mut here = document;
+    for part in way {
+        here = member(here, &part)?.ok_or(PatchError::Refused)?;
     }
+    member(here, &key)
 }
 
 /// Returns the container with the last key of a path, and this key.
-fn parent<'a>(document: &'a mut Tree, path: &str) -> PatchResult<(&'a mut Tree, String)> {
-    let mut parts: Vec<&str> = path.split('/').skip(1).collect();
-    let key = parts.pop().ok_or(PatchError::Refused)?;
+fn parent<'a, 'p>(document: &'a mut Tree, path: &'p str) -> PatchResult<(&'a mut Tree, Cow<'p, str>)> {
+    let (way, key) = steps(path)?;
     let mut here = document;
-    for part in parts {
-        let part = unescaped(part);
+    for part in way {
         here = match here {
             Tree::Object(object) => object.get_mut(&part),
             Tree::Array(items) => {
@@ -234,11 +239,17 @@ fn parent<'a>(document: &'a mut Tree, path: &str) -> PatchResult<(&'a mut Tree, 
         }
         .ok_or(PatchError::Refused)?;
     }
-    Ok((here, unescaped(key)))
+    Ok((here, key))
 }
 
-fn unescaped(part: &str) -> String {
-    part.replace("~1", "/").replace("~0", "~")
+/// Returns the keys of a path before the last one, and the last one.
+fn steps(path: &str) -> PatchResult<(impl Iterator<Item = Cow<'_, str>>, Cow<'_, str>)> {
+    let (way, key) = path.rsplit_once('/').ok_or(PatchError::Refused)?;
+    Ok((way.split('/').skip(1).map(unescaped), unescaped(key)))
+}
+
+fn unescaped(part: &str) -> Cow<'_, str> {
+    if part.contains('~') { part.replace("~1", "/").replace("~0", "~").into() } else { part.into() }
 }
 
 /// Parses an index into a list of `length` items. Negative ones count from the end.

@@ -26,7 +26,8 @@ pub fn encode(definition: &str, tree: &Tree) -> Result<Vec<u8>, ProtobufError> {
     let encoder = Encoder::of(definition)?;
     let mut out = Vec::new();
     if tree.is_object() {
-        let json = serde_json::to_vec(tree).expect("trees encode into memory");
+        let mut json = Vec::new();
+        tree.write(&mut json);
         encoder.encode(&json, &mut out)?;
     }
     Ok(out)
@@ -52,13 +53,13 @@ impl Encoder {
     /// # Errors
     /// The text is not a JSON object. In this case, the appended bytes are not a valid message.
     pub fn encode(self, json: &[u8], out: &mut Vec<u8>) -> Result<(), ProtobufError> {
-        let mut writer = Writer { text: Cursor::new(json), out, arranged: Vec::new() };
+        let mut writer = Writer { text: Cursor::new(json), out, arranged: Vec::with_capacity(json.len()) };
         writer.object(self.0).map_err(|NotJson| ProtobufError::Malformed { message: self.0.name })
     }
 }
 
-/// The position of an encoded member, or `None` if the member is missing or null.
-type Piece = Option<(usize, usize)>;
+/// The position of an encoded member in its message, or `None` if the member is missing or null.
+type Piece = Option<(u32, u32)>;
 
 struct Writer<'a, 'o> {
     text: Cursor<'a>,
@@ -72,23 +73,28 @@ impl Writer<'_, '_> {
     fn object(&mut self, message: &'static Message) -> Result<(), NotJson> {
         let begin = self.out.len();
         let members = message.members();
-        let mut pieces: SmallVec<[Piece; 24]> = SmallVec::from_elem(None, members.len());
+        let mut pieces: SmallVec<[Piece; 48]> = SmallVec::from_elem(None, members.fields.len());
         self.text.expect(b'{')?;
         while self.text.more(b'}')? {
             let key = self.text.key()?;
-            let Some(member) = message::find(members, &key).filter(|_| self.text.peek() != b'n') else {
+            let Some(position) = members.position(&key).filter(|_| self.text.peek() != b'n') else {
                 self.text.raw()?;
                 continue;
             };
-            let start = self.out.len();
-            self.field(member.field)?;
-            pieces[member.slot] = Some((start, self.out.len()));
+            let start = self.offset(begin)?;
+            self.field(members.fields[position])?;
+            pieces[position] = Some((start, self.offset(begin)?));
         }
         self.arranged.clear();
-        arrange(message, &mut pieces.iter(), self.out, &mut self.arranged);
+        arrange(message, &mut pieces.iter(), &self.out[begin..], &mut self.arranged);
         self.out.truncate(begin);
         self.out.extend_from_slice(&self.arranged);
         Ok(())
+    }
+
+    /// Returns the number of bytes that were written since `begin`.
+    fn offset(&self, begin: usize) -> Result<u32, NotJson> {
+        u32::try_from(self.out.len() - begin).map_err(|_| NotJson)
     }
 
     /// Encodes a member that is present and not null. Values with an unexpected type are ignored; requests with such
@@ -206,18 +212,16 @@ fn arrange(
             continue;
         }
         match pieces.next() {
-            Some(Some((start, end))) => into.extend_from_slice(&written[*start..*end]),
+            Some(Some((start, end))) => into.extend_from_slice(&written[*start as usize..*end as usize]),
+            _ if field.omission.pointer || field.cardinality != Cardinality::One => {}
             _ => into.extend_from_slice(field.unset.get_or_init(|| unset(field))),
         }
     }
 }
 
-/// Returns the bytes that Go writes for a field that is not set. There are none for pointers, lists, maps and bytes.
+/// Returns the bytes that Go writes for a single value that is not set and is no pointer.
 fn unset(field: &Field) -> Box<[u8]> {
     let mut out = Vec::new();
-    if field.omission.pointer || field.cardinality != Cardinality::One {
-        return out.into();
-    }
     match field.ty {
         Type::String | Type::Time | Type::MicroTime => put_bytes(&mut out, field.number, b""),
         Type::Bool | Type::Int32 | Type::Int64 => put_number(&mut out, field.number, 0),

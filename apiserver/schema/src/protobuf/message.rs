@@ -5,6 +5,9 @@ use std::sync::{OnceLock, RwLock};
 
 use k8s::tables::{self, Omission};
 
+use super::wire::Value;
+use crate::node::{NAMES_MAX, Names, Schema};
+
 /// A message.
 #[derive(Debug)]
 pub(super) struct Message {
@@ -12,48 +15,64 @@ pub(super) struct Message {
     pub(super) name: &'static str,
     /// The fields in ascending order of their numbers.
     pub(super) fields: Vec<Field>,
-    members: OnceLock<Vec<Member>>,
+    members: OnceLock<Members>,
+    pub(super) layout: OnceLock<Option<Layout>>,
 }
 
-/// A member of the JSON object that corresponds to a message.
+/// Where the fields of a message belong in the struct of its definition.
 #[derive(Debug)]
-pub(super) struct Member {
-    /// The name of the member.
-    name: &'static str,
-    /// The position among all members in the order of their numbers. Members of an inlined message are at the position
-    /// of that message.
-    pub(super) slot: usize,
-    /// The field that contains the value.
-    pub(super) field: &'static Field,
+pub(super) struct Layout {
+    pub(super) schema: &'static Schema,
+    /// One for each field of the message.
+    pub(super) slots: Box<[Slot]>,
+}
+
+#[derive(Debug)]
+pub(super) enum Slot {
+    /// The index of a field of the struct, and the zero value if Go writes it in protobuf and not in JSON.
+    Member { position: usize, omitted: Option<Value<'static>> },
+    /// An inlined message, with the slots of its fields.
+    Inline(&'static Message, Box<[Slot]>),
+    /// The struct has no such field.
+    Unusual,
+}
+
+/// The members of the JSON object that corresponds to a message, in the order of their numbers. Members of an inlined message
+/// are at the position of that message.
+#[derive(Debug)]
+pub(super) struct Members {
+    pub(super) fields: Vec<&'static Field>,
+    names: Names,
 }
 
 impl Message {
-    /// Returns the members in ascending order of their names.
-    pub(super) fn members(&'static self) -> &'static [Member] {
+    pub(super) fn members(&'static self) -> &'static Members {
         self.members.get_or_init(|| {
-            let mut members = Vec::new();
-            self.collect_members(&mut members);
-            members.sort_by_key(|member| member.name);
-            members
+            let mut fields = Vec::new();
+            self.collect_members(&mut fields);
+            assert!(fields.len() <= NAMES_MAX, "{} has too many fields for an index", self.name);
+            Members { names: Names::new(fields.iter().map(|field| field.name)), fields }
         })
     }
 
-    fn collect_members(&'static self, members: &mut Vec<Member>) {
+    fn collect_members(&'static self, members: &mut Vec<&'static Field>) {
         for field in &self.fields {
             match field.ty {
                 Type::Message(link) if field.cardinality == Cardinality::Inline => {
                     link.get().into_iter().for_each(|inner| inner.collect_members(members));
                 }
-                _ => members.push(Member { name: field.name, slot: members.len(), field }),
+                _ => members.push(field),
             }
         }
     }
 }
 
-/// Returns the member with this name.
-pub(super) fn find(members: &'static [Member], name: &[u8]) -> Option<&'static Member> {
-    let at = members.binary_search_by(|member| member.name.as_bytes().cmp(name)).ok()?;
-    Some(&members[at])
+impl Members {
+    /// Returns the position of the member with this name.
+    #[inline]
+    pub(super) fn position(&self, name: &[u8]) -> Option<usize> {
+        self.names.find(name, |at| self.fields[at].name)
+    }
 }
 
 /// A field of a message.
@@ -129,10 +148,7 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn get(&self) -> Option<&'static Message> {
-        *self.message.get_or_init(|| {
-            let (package, name) = self.name.rsplit_once('.')?;
-            message(package, name)
-        })
+        *self.message.get_or_init(|| message(self.name.strip_prefix("k8s.io.")?))
     }
 }
 
@@ -145,26 +161,27 @@ impl std::fmt::Debug for Link {
 
 /// Returns the message of a definition (`io.k8s.api.core.v1.Pod`).
 pub(super) fn of_definition(definition: &str) -> Option<&'static Message> {
-    let (package, name) = definition.strip_prefix("io.k8s.")?.rsplit_once('.')?;
-    message(&format!("k8s.io.{package}"), name)
+    message(definition.strip_prefix("io.k8s.")?)
 }
 
-fn message(package: &str, name: &str) -> Option<&'static Message> {
+/// Returns a message by its name without the domain (`api.core.v1.Pod`).
+fn message(path: &str) -> Option<&'static Message> {
     static KNOWN: OnceLock<RwLock<HashMap<String, &'static Message>>> = OnceLock::new();
     let known = KNOWN.get_or_init(RwLock::default);
-    let key = format!("{package}.{name}");
-    if let Some(message) = known.read().expect("no reader panics").get(&key) {
+    if let Some(message) = known.read().expect("no reader panics").get(path) {
         return Some(message);
     }
-    let mut fields: Vec<Field> = tables::message(package, name).map(field).collect();
+    let (package, name) = path.rsplit_once('.')?;
+    let mut fields: Vec<Field> = tables::message(&format!("k8s.io.{package}"), name).map(field).collect();
     if fields.is_empty() {
         return None;
     }
     fields.sort_by_key(|field| field.number);
     // Messages are kept until the process ends. Their number is limited by the table.
     let name: &'static str = name.to_owned().leak();
-    let compiled: &'static Message = Box::leak(Box::new(Message { name, fields, members: OnceLock::new() }));
-    Some(known.write().expect("no writer panics").entry(key).or_insert(compiled))
+    let compiled: &'static Message =
+        Box::leak(Box::new(Message { name, fields, members: OnceLock::new(), layout: OnceLock::new() }));
+    Some(known.write().expect("no writer panics").entry(path.to_owned()).or_insert(compiled))
 }
 
 fn field(row: tables::MessageRow) -> Field {

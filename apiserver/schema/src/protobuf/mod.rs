@@ -5,7 +5,7 @@
 //! (times, quantities, int-or-string, raw JSON).
 //!
 //! There is no validation here. Unknown field numbers are ignored, as in upstream, and callers pass decoded trees to
-//! [`crate::decode::conform`] like those of a JSON body.
+//! [`crate::decode::conform`] like those of a JSON body. [`ordinary`] does both in one pass.
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/runtime/serializer/protobuf`.
 
@@ -13,6 +13,7 @@ mod decode;
 mod encode;
 mod envelope;
 mod message;
+mod one_pass;
 mod scalar;
 mod text;
 mod unknown;
@@ -21,6 +22,7 @@ pub(crate) mod wire;
 pub use decode::decode;
 pub use encode::{Encoder, encode};
 pub use envelope::{Envelope, MAGIC, unwrap, wrap, wrap_parts};
+pub use one_pass::ordinary;
 pub use unknown::unknown_fields;
 pub use wire::renumbered;
 

@@ -42,7 +42,7 @@ pub(super) fn decode(
     }))
 }
 
-fn only_field<'a>(
+pub(super) fn only_field<'a>(
     bytes: &'a [u8],
     wanted: u32,
     message: &'static str,
@@ -93,7 +93,7 @@ fn time(bytes: &[u8], micro: bool, message: &'static str) -> Result<Option<Tree>
     }
     let timestamp = Timestamp::new(seconds, nanoseconds).map_err(|_| ProtobufError::Malformed { message })?;
     // Times before the year 0 have no text form and could not be encoded again.
-    if timestamp.to_zoned(TimeZone::UTC).year() < 0 {
+    if seconds <= 0 && timestamp.to_zoned(TimeZone::UTC).year() < 0 {
         return Err(ProtobufError::Malformed { message });
     }
     Ok(Some(Tree::String(if micro { time::format_micro(timestamp) } else { time::format(timestamp) })))
@@ -117,7 +117,9 @@ pub(super) fn encode(out: &mut Vec<u8>, number: u32, ty: Type, text: &mut Cursor
         (Type::IntOrString, b'-' | b'0'..=b'9') => {
             put_int_or_string(out, number, IntOrText::Number(integer(text.scalar()?)));
         }
-        (Type::Time | Type::MicroTime, b'"') => put_time(out, number, &text.string()?),
+        (Type::Time | Type::MicroTime, b'"') => {
+            put_time(out, number, &text.string()?, matches!(ty, Type::MicroTime))
+        }
         // An item of a list, such as an enumeration. Members that are null do not get here.
         (Type::RawJson, b'n') => {
             text.raw()?;
@@ -164,13 +166,14 @@ pub(super) fn put_quantity(out: &mut Vec<u8>, number: u32, text: &[u8]) {
 }
 
 /// Encodes a time. Invalid times do not occur, because such requests have been refused.
-fn put_time(out: &mut Vec<u8>, number: u32, text: &[u8]) {
-    let parsed = std::str::from_utf8(text).ok().and_then(|text| text.parse::<Timestamp>().ok());
+fn put_time(out: &mut Vec<u8>, number: u32, text: &[u8], micro: bool) {
+    let parse = |text: &str| time::parse(text, micro).ok().or_else(|| text.parse::<Timestamp>().ok());
+    let parsed = std::str::from_utf8(text).ok().and_then(parse);
     if let Some(timestamp) = parsed {
         let start = begin(out, number);
         // Go stores a time before 1970 as the previous whole second and the nanoseconds since then.
-        let nanoseconds = timestamp.as_nanosecond();
-        put_number(out, 1, nanoseconds.div_euclid(1_000_000_000) as u64);
+        let (seconds, nanoseconds) = (timestamp.as_second(), i64::from(timestamp.subsec_nanosecond()));
+        put_number(out, 1, (seconds + nanoseconds.div_euclid(1_000_000_000)) as u64);
         put_number(out, 2, nanoseconds.rem_euclid(1_000_000_000) as u64);
         end(out, start);
     }

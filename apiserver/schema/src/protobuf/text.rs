@@ -3,6 +3,8 @@
 
 use std::borrow::Cow;
 
+use json_tree::{nested_length, plain_len};
+
 /// The text is malformed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NotJson;
@@ -21,7 +23,7 @@ impl<'a> Cursor<'a> {
     /// Returns the first byte of the next token without consuming it, or 0 at the end.
     pub(super) fn peek(&mut self) -> u8 {
         while let Some(byte) = self.bytes.get(self.at) {
-            if !byte.is_ascii_whitespace() {
+            if *byte > b' ' || !byte.is_ascii_whitespace() {
                 return *byte;
             }
             self.at += 1;
@@ -64,6 +66,7 @@ impl<'a> Cursor<'a> {
         self.expect(b'"')?;
         let start = self.at;
         loop {
+            self.pass_plain();
             match self.bytes.get(self.at) {
                 Some(b'"') => break,
                 Some(b'\\') => return self.escaped(start),
@@ -79,6 +82,9 @@ impl<'a> Cursor<'a> {
     fn escaped(&mut self, start: usize) -> Result<Cow<'a, [u8]>, NotJson> {
         let mut text = self.bytes[start..self.at].to_vec();
         loop {
+            let plain = self.at;
+            self.pass_plain();
+            text.extend_from_slice(&self.bytes[plain..self.at]);
             let byte = *self.bytes.get(self.at).ok_or(NotJson)?;
             self.at += 1;
             match byte {
@@ -139,7 +145,7 @@ impl<'a> Cursor<'a> {
         let start = self.at;
         match self.peek() {
             b'"' => self.pass_string()?,
-            b'{' | b'[' => self.pass_nested()?,
+            b'{' | b'[' => self.at += nested_length(&self.bytes[start..]).ok_or(NotJson)?,
             _ => {
                 let is_end = |byte: &u8| matches!(byte, b',' | b']' | b'}') || byte.is_ascii_whitespace();
                 let length = self.bytes[start..].iter().position(is_end);
@@ -157,9 +163,15 @@ impl<'a> Cursor<'a> {
         std::str::from_utf8(self.raw()?).map_err(|_| NotJson)
     }
 
+    #[inline]
+    fn pass_plain(&mut self) {
+        self.at += plain_len(self.bytes.get(self.at..).unwrap_or_default());
+    }
+
     fn pass_string(&mut self) -> Result<(), NotJson> {
         self.at += 1;
         loop {
+            self.pass_plain();
             match self.bytes.get(self.at) {
                 Some(b'"') => break,
                 Some(b'\\') => self.at += 2,
@@ -169,26 +181,6 @@ impl<'a> Cursor<'a> {
         }
         self.at += 1;
         Ok(())
-    }
-
-    fn pass_nested(&mut self) -> Result<(), NotJson> {
-        let mut depth = 0_usize;
-        loop {
-            match self.bytes.get(self.at) {
-                Some(b'"') => {
-                    self.pass_string()?;
-                    continue;
-                }
-                Some(b'{' | b'[') => depth += 1,
-                Some(b'}' | b']') => depth -= 1,
-                Some(_) => {}
-                None => return Err(NotJson),
-            }
-            self.at += 1;
-            if depth == 0 {
-                return Ok(());
-            }
-        }
     }
 }
 

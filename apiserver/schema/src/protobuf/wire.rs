@@ -29,10 +29,33 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the number and the value of the next field, or `None` at the end.
+    #[inline]
     pub(crate) fn field(&mut self) -> Result<Option<(u32, Value<'a>)>, ProtobufError> {
-        if self.rest.is_empty() {
-            return Ok(None);
-        }
+        // Most tags, numbers and lengths have one byte.
+        let (number, value, rest) = match *self.rest {
+            [] => return Ok(None),
+            [tag @ 8..0x80, short @ 0..0x80, ref rest @ ..] => {
+                match (tag & 7, rest.split_at_checked(short.into())) {
+                    (0, _) => (tag >> 3, Value::Varint(short.into()), rest),
+                    (2, Some((bytes, rest))) => (tag >> 3, Value::Bytes(bytes), rest),
+                    _ => return self.long_field(),
+                }
+            }
+            _ => return self.long_field(),
+        };
+        self.rest = rest;
+        Ok(Some((number.into(), value)))
+    }
+
+    /// Consumes the next field if it has this number, and returns its value.
+    pub(crate) fn repetition(&mut self, number: u32) -> Option<Value<'a>> {
+        let mut ahead = Self { ..*self };
+        let (_, value) = ahead.field().ok()?.filter(|next| next.0 == number)?;
+        self.rest = ahead.rest;
+        Some(value)
+    }
+
+    fn long_field(&mut self) -> Result<Option<(u32, Value<'a>)>, ProtobufError> {
         let tag = self.varint()?;
         let number = u32::try_from(tag >> 3).map_err(|_| self.malformed())?;
         let value = match tag & 7 {

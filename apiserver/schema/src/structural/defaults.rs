@@ -6,6 +6,27 @@ use super::Structural;
 use crate::Tree;
 use crate::budget::{Budget, Excess};
 
+/// Whether [`apply`] would change anything. A tree that has all its defaults keeps sharing its maps.
+pub(super) fn are_missing(schema: &Structural, tree: &Tree) -> bool {
+    let in_element = |schema: &Structural, value: &Tree| {
+        (schema.default.is_some() && is_missing(value, schema)) || are_missing(schema, value)
+    };
+    match tree {
+        _ if !schema.holds_defaults => false,
+        Tree::Object(object) => {
+            defaulted(schema).any(|(name, _)| !object.contains_key(name))
+                || object.iter().any(|(key, value)| {
+                    matches!(value, Tree::Null | Tree::Object(_) | Tree::Array(_))
+                        && schema.member(key).is_some_and(|schema| in_element(schema, value))
+                })
+        }
+        Tree::Array(items) => {
+            schema.items.as_ref().is_some_and(|schema| items.iter().any(|item| in_element(schema, item)))
+        }
+        _ => false,
+    }
+}
+
 /// Spends what [`apply`] would add. It changes nothing, so that an object gets all of its defaults or none.
 pub(super) fn measure(
     schema: &Structural,

@@ -53,7 +53,9 @@ pub struct Structural {
     /// Whether this schema or one below it has `x-kubernetes-validations`.
     pub has_rules: bool,
     /// Whether this schema or one below it describes an embedded object.
-    pub(crate) holds_embedded: bool,
+    pub holds_embedded: bool,
+    /// Whether this schema or one below it describes a list whose items have an identity.
+    pub holds_identities: bool,
     /// Whether a schema below this one has a default.
     holds_defaults: bool,
     /// The positions of the properties that have a default. Each object visits only these.
@@ -144,6 +146,11 @@ impl Additional {
 impl Structural {
     /// The schema of a named field.
     pub fn property(&self, name: &str) -> Option<&Structural> {
+        /// Up to this number, comparing the lengths first is faster than a binary search.
+        const FEW: usize = 24;
+        if self.properties.len() <= FEW {
+            return self.properties.iter().find(|(key, _)| **key == *name).map(|(_, schema)| schema);
+        }
         self.properties.binary_search_by(|(key, _)| (**key).cmp(name)).ok().map(|at| &self.properties[at].1)
     }
 
@@ -159,8 +166,10 @@ impl Structural {
 
     /// Sets missing fields to their defaults. If these exceed [`GROWTH`], none is set.
     pub fn add_defaults(&self, tree: &mut Tree) -> Result<(), Excess> {
-        defaults::measure(self, tree, 0, &mut Budget::new(GROWTH))?;
-        defaults::apply(self, tree);
+        if defaults::are_missing(self, tree) {
+            defaults::measure(self, tree, 0, &mut Budget::new(GROWTH))?;
+            defaults::apply(self, tree);
+        }
         Ok(())
     }
 
@@ -184,7 +193,9 @@ impl Structural {
     /// Removes unknown fields and nulls without a meaning. Returns the paths of the unknown fields.
     pub(crate) fn prune(&self, tree: &mut Tree) -> Vec<String> {
         let unknown = prune::root(self, tree);
-        prune::nulls(Some(self), tree);
+        if prune::has_nulls(self, tree) {
+            prune::nulls(self, tree);
+        }
         unknown
     }
 

@@ -36,7 +36,9 @@ fn is_meta(key: &str) -> bool {
 /// Removes the unknown fields of a whole object, and returns their paths in ascending order.
 pub(super) fn root(schema: &Structural, tree: &mut Tree) -> Vec<String> {
     let mut pruner = Pruner::default();
-    pruner.node(Some(schema), true, tree, None);
+    if has_unknown(Some(schema), tree, Within::Resource) {
+        pruner.node(Some(schema), true, tree, None);
+    }
     pruner.unknown.sort();
     pruner.unknown
 }
@@ -46,6 +48,43 @@ pub(super) fn value(schema: &Structural, tree: &mut Tree) -> Vec<String> {
     let mut pruner = Pruner::default();
     pruner.node(Some(schema), schema.embedded, tree, None);
     pruner.unknown
+}
+
+/// What the place of a value adds to its schema.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Within {
+    /// The value is the whole object.
+    Resource,
+    /// The value is an item of a list that keeps unknown fields.
+    PreservingList,
+    Other,
+}
+
+/// Whether a [`Pruner`] would remove anything. A tree without unknown fields keeps sharing its maps.
+fn has_unknown(schema: Option<&Structural>, tree: &Tree, within: Within) -> bool {
+    let embedded = within == Within::Resource || schema.is_some_and(|schema| schema.embedded);
+    let preserves = within == Within::PreservingList || schema.is_some_and(|schema| schema.preserve_unknown);
+    match (tree, schema) {
+        (Tree::Object(object), None) => !object.is_empty(),
+        (Tree::Object(_), Some(Structural { properties, additional: Additional::Absent, .. }))
+            if preserves && properties.is_empty() =>
+        {
+            false
+        }
+        (Tree::Object(object), Some(schema)) => object.iter().any(|(key, value)| {
+            !(embedded && is_meta(key))
+                && match (schema.property(key), &schema.additional) {
+                    (None, Additional::Absent) => !preserves,
+                    (known, additional) => has_unknown(known.or(additional.schema()), value, Within::Other),
+                }
+        }),
+        (Tree::Array(items), _) => {
+            let schema = schema.and_then(|schema| schema.items.as_deref());
+            let within = if preserves { Within::PreservingList } else { Within::Other };
+            (!preserves || schema.is_some()) && items.iter().any(|item| has_unknown(schema, item, within))
+        }
+        _ => false,
+    }
 }
 
 #[derive(Default)]
@@ -137,21 +176,37 @@ impl Pruner {
     }
 }
 
-/// Removes fields that are null although they cannot be, unless they have a default.
-pub(super) fn nulls(schema: Option<&Structural>, tree: &mut Tree) {
+/// Whether [`nulls`] would remove anything.
+pub(super) fn has_nulls(schema: &Structural, tree: &Tree) -> bool {
     match tree {
-        Tree::Object(object) => object.retain(|key, value| {
-            let schema = schema.and_then(|schema| schema.member(key));
-            if value.is_null() {
-                return schema.is_none_or(|schema| schema.nullable || schema.default.is_some());
+        Tree::Object(_) if schema.properties.is_empty() && schema.additional.schema().is_none() => false,
+        Tree::Object(object) => object.iter().any(|(key, value)| match value {
+            Tree::Null => schema.member(key).is_some_and(|schema| !keeps_null(schema)),
+            Tree::Object(_) | Tree::Array(_) => {
+                schema.member(key).is_some_and(|schema| has_nulls(schema, value))
             }
-            nulls(schema, value);
-            true
+            _ => false,
         }),
         Tree::Array(items) => {
-            let schema = schema.and_then(|schema| schema.items.as_deref());
-            items.iter_mut().for_each(|item| nulls(schema, item));
+            schema.items.as_ref().is_some_and(|schema| items.iter().any(|item| has_nulls(schema, item)))
         }
+        _ => false,
+    }
+}
+
+/// Removes fields that are null although they cannot be, unless they have a default.
+pub(super) fn nulls(schema: &Structural, tree: &mut Tree) {
+    match (tree, &schema.items) {
+        (Tree::Object(object), _) => object.retain(|key, value| {
+            let Some(schema) = schema.member(key) else { return true };
+            nulls(schema, value);
+            !value.is_null() || keeps_null(schema)
+        }),
+        (Tree::Array(items), Some(schema)) => items.iter_mut().for_each(|item| nulls(schema, item)),
         _ => {}
     }
+}
+
+fn keeps_null(schema: &Structural) -> bool {
+    schema.nullable || schema.default.is_some()
 }

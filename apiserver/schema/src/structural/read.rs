@@ -39,12 +39,15 @@ impl Structural {
                 .and_then(Tree::as_array)
                 .is_some_and(|r| !r.is_empty()),
             holds_embedded: false,
+            holds_identities: false,
             holds_defaults: false,
             defaulted,
         };
         let has_rules = read.children().any(|child| child.has_rules);
         let holds_embedded = read.children().any(|child| child.holds_embedded);
         let holds_defaults = read.children().any(|child| child.holds_defaults || child.default.is_some());
+        read.holds_identities = matches!(read.list, Some(ListKind::Set | ListKind::Map(_)))
+            || read.children().any(|child| child.holds_identities);
         read.holds_defaults = holds_defaults;
         read.has_rules |= has_rules;
         read.holds_embedded = read.embedded || holds_embedded;

@@ -3,6 +3,7 @@
 use super::*;
 use crate::decode::custom::conform;
 use json_tree::json;
+use proptest::prelude::*;
 
 fn tree() -> Structural {
     Structural::read(&json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
@@ -13,6 +14,8 @@ fn tree() -> Structural {
         "any": {"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {
             "known": {"type": "object", "properties": {"a": {"type": "string"}}}}},
         "nest": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
+        "bag": {"type": "array", "x-kubernetes-preserve-unknown-fields": true, "items": {"type": "object", "properties": {
+            "known": {"type": "object"}}}},
         "girths": {"type": "object", "additionalProperties": {"type": "integer"}},
         "branches": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["side", "level"],
             "items": {"type": "object", "properties": {"side": {"type": "string"}, "level": {"type": "integer", "default": 1}}}},
@@ -21,7 +24,7 @@ fn tree() -> Structural {
 
 fn check(spec: Tree, wanted: Tree, unknown: &[&str]) {
     let mut body = json!({"apiVersion": "a/v1", "kind": "Tree", "spec": spec});
-    let found = conform(&tree(), &mut body).expect("well-formed metadata");
+    let found = conform(&tree(), &mut body, &Tree::Null).expect("well-formed metadata");
     tree().add_defaults(&mut body).expect("small defaults");
     assert_eq!(body["spec"], wanted, "{spec}");
     assert_eq!(found, unknown, "{spec}");
@@ -56,12 +59,14 @@ fn a_null_is_kept_replaced_or_removed() {
 fn metadata_has_its_typed_form() {
     let mut body = json!({"metadata": {"name": "x", "colour": "red"}, "odd": 1, "spec": {"nest": {
         "apiVersion": "v1", "kind": "X", "metadata": {"name": "inner", "foo": 1}, "data": {}}}});
-    let unknown = conform(&tree(), &mut body).expect("well-formed metadata");
+    let unknown = conform(&tree(), &mut body, &Tree::Null).expect("well-formed metadata");
     assert_eq!(unknown, ["metadata.colour", "odd", "spec.nest.metadata.foo"]);
     assert_eq!(body["metadata"]["name"], "x");
     assert_eq!(body["spec"]["nest"]["data"], json!({}));
 
-    let error = |mut body: Tree| conform(&tree(), &mut body).expect_err("malformed metadata").to_string();
+    let error = |mut body: Tree| {
+        conform(&tree(), &mut body, &Tree::Null).expect_err("malformed metadata").to_string()
+    };
     assert_eq!(
         error(json!({"metadata": {"labels": {"a": 1}}})),
         "json: cannot unmarshal number into Go struct field ObjectMeta.labels of type string"
@@ -91,4 +96,41 @@ fn ownership_follows_list_types_and_defaults_of_keys() {
         fields["f:branches"],
         json!({".": {}, "k:{\"level\":1,\"side\":\"left\"}": {".": {}, "f:side": {}}})
     );
+}
+
+/// Values with the names of [`tree`] at any place, so that they are known, unknown, null or of another type.
+fn values() -> impl Strategy<Value = Tree> {
+    let names = [
+        "species", "rings", "memo", "soil", "ph", "any", "known", "nest", "kind", "girths", "branches",
+        "level", "bag",
+    ];
+    let leaf = prop_oneof![Just(Tree::Null), Just(json!(1)), Just(json!({}))];
+    leaf.prop_recursive(3, 8, 2, move |inner| {
+        let members = prop::collection::vec((prop::sample::select(names.to_vec()), inner.clone()), 0..3);
+        prop_oneof![
+            1 => prop::collection::vec(inner, 0..2).prop_map(Tree::from),
+            3 => members.prop_map(|all| Tree::Object(all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())),
+        ]
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(1000))]
+
+    #[test]
+    fn the_checks_predict_whether_a_step_changes_an_object(spec in values(), is_defaulted in any::<bool>()) {
+        let (schema, mut object) = (tree(), json!({"kind": "Tree", "spec": spec}));
+        if is_defaulted {
+            defaults::apply(&schema, &mut object);
+        }
+        let changes = |step: &dyn Fn(&mut Tree)| {
+            let mut changed = object.clone();
+            step(&mut changed);
+            changed != object
+        };
+        prop_assert_eq!(defaults::are_missing(&schema, &object), changes(&|tree| defaults::apply(&schema, tree)));
+        prop_assert_eq!(prune::has_nulls(&schema, &object), changes(&|tree| prune::nulls(&schema, tree)));
+        let part = schema.property("spec").expect("a property");
+        prop_assert_eq!(changes(&|tree| drop(prune::root(&schema, tree))), !part.is_pruned(&object["spec"]));
+    }
 }
