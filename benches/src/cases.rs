@@ -3,6 +3,7 @@
 mod custom;
 mod deployments;
 mod idle;
+mod instructions;
 mod kinds;
 mod lists;
 mod network;
@@ -45,6 +46,8 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
             idle::idle(&Subject::start(options)?, table).await
         })
         .await;
+        case(table, options, &[instructions::CASE], async |table| instructions::run(options, table).await)
+            .await;
         case(table, options, &network::CASES, async |table| network::run(options, table).await).await;
         scheduler::run(options, None, table).await;
         for volume in volumes::VOLUMES {
@@ -152,16 +155,16 @@ async fn case(
 
 impl Subject {
     fn start(options: &Options) -> anyhow::Result<Self> {
-        let (process, pids, path) = match &options.kubeconfig {
-            Some(path) => (None, options.pids.clone(), path.clone()),
-            None => {
-                let process = Kontiki::server(&options.kontiki, &[])?;
-                let (pid, path) = (process.pid(), process.kubeconfig.clone());
-                (Some(process), vec![pid], path)
-            }
+        let Some(path) = &options.kubeconfig else {
+            return Self::of(Kontiki::server(&options.kontiki, &[])?, options);
         };
-        let target = Target::new(&kubeconfig::read(&path)?)?;
-        Ok(Self { target, pids, quick: options.quick, turn: options.turn.clone(), _process: process })
+        let (target, pids) = (Target::new(&kubeconfig::read(path)?)?, options.pids.clone());
+        Ok(Self { target, pids, quick: options.quick, turn: options.turn.clone(), _process: None })
+    }
+
+    fn of(process: Kontiki, options: &Options) -> anyhow::Result<Self> {
+        let (target, pids) = (Target::new(&kubeconfig::read(&process.kubeconfig)?)?, vec![process.pid()]);
+        Ok(Self { target, pids, quick: options.quick, turn: options.turn.clone(), _process: Some(process) })
     }
 
     /// Returns `full`, or a tenth of it with `--quick`.

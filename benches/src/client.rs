@@ -1,4 +1,4 @@
-//! A minimal client: one TLS HTTP/2 connection, bodies that are already encoded, and answers that are read but not
+//! A minimal client: one TLS connection, bodies that are already encoded, and answers that are read but not
 //! decoded. The CPU time of the client is not part of the results.
 
 use std::sync::Arc;
@@ -8,12 +8,13 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
-use hyper::client::conn::http2::{self, SendRequest};
+use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use crate::kubeconfig::Access;
 
@@ -72,7 +73,7 @@ pub struct Answer {
 #[derive(Clone)]
 pub struct Target {
     address: String,
-    tls: TlsConnector,
+    tls: Arc<rustls::ClientConfig>,
     name: ServerName<'static>,
     token: Option<HeaderValue>,
 }
@@ -103,12 +104,7 @@ impl Target {
             .as_ref()
             .map(|token| HeaderValue::try_from(format!("Bearer {token}")))
             .transpose()?;
-        Ok(Self {
-            address,
-            tls: TlsConnector::from(Arc::new(config)),
-            name: ServerName::try_from(host)?,
-            token,
-        })
+        Ok(Self { address, tls: Arc::new(config), name: ServerName::try_from(host)?, token })
     }
 
     /// The same server with another token.
@@ -116,12 +112,26 @@ impl Target {
         Ok(Self { token: Some(HeaderValue::try_from(format!("Bearer {token}"))?), ..self.clone() })
     }
 
-    pub async fn connect(&self) -> anyhow::Result<Connection> {
+    async fn dial(&self, config: Arc<rustls::ClientConfig>) -> anyhow::Result<TlsStream<TcpStream>> {
         let tcp = TcpStream::connect(&self.address)
             .await
             .with_context(|| format!("connecting to {}", self.address))?;
         tcp.set_nodelay(true)?;
-        let tls = self.tls.connect(self.name.clone(), tcp).await.context("TLS")?;
+        TlsConnector::from(config).connect(self.name.clone(), tcp).await.context("TLS")
+    }
+
+    /// Opens a connection with HTTP/1.1, which carries one request at a time.
+    pub async fn connect_http1(&self) -> anyhow::Result<Connection> {
+        let mut config = rustls::ClientConfig::clone(&self.tls);
+        config.alpn_protocols.clear();
+        let (sender, connection) = http1::handshake(TokioIo::new(self.dial(Arc::new(config)).await?)).await?;
+        tokio::spawn(connection);
+        Ok(Connection { sender: Sender::Http1(Arc::new(sender.into())), target: self.clone() })
+    }
+
+    /// Opens a connection with HTTP/2.
+    pub async fn connect(&self) -> anyhow::Result<Connection> {
+        let tls = self.dial(self.tls.clone()).await?;
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
@@ -131,15 +141,21 @@ impl Target {
             // If the connection breaks, the requests on it fail.
             let _ = connection.await;
         });
-        Ok(Connection { sender, target: self.clone() })
+        Ok(Connection { sender: Sender::Http2(sender), target: self.clone() })
     }
 }
 
 /// An open connection. Clones share it.
 #[derive(Clone)]
 pub struct Connection {
-    sender: SendRequest<Full<Bytes>>,
+    sender: Sender,
     target: Target,
+}
+
+#[derive(Clone)]
+enum Sender {
+    Http1(Arc<tokio::sync::Mutex<http1::SendRequest<Full<Bytes>>>>),
+    Http2(http2::SendRequest<Full<Bytes>>),
 }
 
 impl Connection {
@@ -178,7 +194,6 @@ impl Connection {
     pub async fn open(&mut self, call: &Call) -> anyhow::Result<Response<Incoming>> {
         let mut request = Request::builder()
             .method(&call.method)
-            .uri(format!("https://{}{}", self.target.address, call.path))
             .header(header::ACCEPT, call.accept)
             .header(header::USER_AGENT, "benches/1");
         if !call.content_type.is_empty() {
@@ -190,8 +205,21 @@ impl Connection {
         if let Some(token) = &self.target.token {
             request = request.header(header::AUTHORIZATION, token);
         }
-        self.sender.ready().await?;
-        Ok(self.sender.send_request(request.body(Full::new(call.body.clone()))?).await?)
+        let (address, body) = (&self.target.address, Full::new(call.body.clone()));
+        match &mut self.sender {
+            Sender::Http1(sender) => {
+                let request = request.uri(&call.path).header(header::HOST, address).body(body)?;
+                let mut sender = sender.lock().await;
+                sender.ready().await?;
+                Ok(sender.send_request(request).await?)
+            }
+            Sender::Http2(sender) => {
+                sender.ready().await?;
+                Ok(sender
+                    .send_request(request.uri(format!("https://{address}{}", call.path)).body(body)?)
+                    .await?)
+            }
+        }
     }
 }
 

@@ -2,7 +2,8 @@
 //! requests over TLS, and prints each result beside upstream's result and the target.
 //!
 //! The result to compare is the CPU time of the server process per operation, because it depends little on other load
-//! on the machine. Rates and delays are printed for orientation. No result makes the program fail.
+//! on the machine. Rates and delays are printed for orientation. Only with `--check` does a result make the
+//! program fail.
 
 mod builds;
 mod cases;
@@ -53,6 +54,12 @@ pub(crate) struct Options {
     /// Size of the volumes of the cases `backup`, in percent of 2 GB and of 200,000 files.
     #[arg(long, env = "VOLUME_PERCENT", default_value = "100")]
     volume_percent: usize,
+    /// Fail if a count of the case `instructions` exceeds the recorded one by more than 5 %.
+    #[arg(long, conflicts_with_all = ["quick", "old", "kubeconfig"])]
+    check: bool,
+    /// A directory in which the case `instructions` keeps the profile of each row, for `callgrind_annotate`.
+    #[arg(long, conflicts_with = "old")]
+    profiles: Option<PathBuf>,
     #[command(flatten)]
     size: scale::Size,
     #[arg(skip)]

@@ -34,12 +34,16 @@ impl Kontiki {
 
     /// Starts `kontiki server --no-agent` with a separate data directory. All writes are durable, as upstream's are.
     pub fn server(program: &Path, flags: &[&str]) -> anyhow::Result<Self> {
+        Self::server_of(Command::new(program), flags)
+    }
+
+    /// Like [`Self::server`], for a command that ends with the program.
+    pub fn server_of(mut command: Command, flags: &[&str]) -> anyhow::Result<Self> {
         let folder = TempDir::new()?;
         // With port 0, the kubeconfig would not contain the port. The free ports that are found here are used again at
         // once.
         let [port, peer_port] = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?]
             .map(|listener| listener.local_addr().map(|address| address.port().to_string()));
-        let mut command = Command::new(program);
         command.args(["server", "--no-agent", "--bind", "127.0.0.1", "--tls-san", "127.0.0.1"]);
         // The endpoints of the service `kubernetes` must not contain a loopback address. No client connects to this
         // one.

@@ -10,6 +10,9 @@ const WATCH: Option<f64> = Some(0.018);
 const BACKUP_CPU: Option<f64> = Some(1.2);
 const BACKUP_RSS: Option<f64> = Some(300.0);
 
+/// The beginning of the names of rows that count instructions.
+pub const COUNT: &str = "count_";
+
 /// Case, clients (0: does not apply), upstream's value, rate and delay, and the target. The load was measured on two
 /// machines; these are the better results, from the less busy one.
 type Row = (&'static str, usize, &'static str, &'static str, &'static str, Option<f64>);
@@ -23,6 +26,12 @@ const ROWS: &[Row] = &[
     ("cluster_agent_rss", 0, "", "", "", Some(40.0)),
     ("idle_rss", 0, "310", "", "", Some(60.0)),
     ("idle_cpu", 0, "2.4", "", "", None),
+    ("count_get_configmap", 0, "", "", "", Some(45.0)),
+    ("count_create_configmap", 0, "", "", "", Some(150.0)),
+    ("count_renew_lease", 0, "", "", "", Some(120.0)),
+    ("count_create_pod", 0, "", "", "", Some(500.0)),
+    ("count_patch_pod_status", 0, "", "", "", Some(450.0)),
+    ("count_create_deployment", 0, "", "", "", Some(1100.0)),
     ("create_configmap_1k", 1, "1.958", "546", "1.68/5.39", WRITE),
     ("create_configmap_1k", 16, "1.248", "1313", "10.9/32.3", WRITE),
     ("create_configmap_1k", 64, "1.030", "1587", "36.7/94.2", WRITE),

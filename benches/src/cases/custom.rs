@@ -74,7 +74,7 @@ async fn define_all(subject: &Subject, numbers: std::ops::Range<usize>) -> anyho
 }
 
 /// Creates a definition, and returns the time until its objects can be listed.
-async fn served(connection: &mut Connection, plural: &str) -> anyhow::Result<Duration> {
+pub(super) async fn served(connection: &mut Connection, plural: &str) -> anyhow::Result<Duration> {
     connection.send(&define(plural)).await?;
     served_now(connection, plural).await
 }
@@ -99,7 +99,7 @@ fn group(plural: &str) -> String {
     format!("bench{tens}.example.com")
 }
 
-fn collection(plural: &str) -> String {
+pub(super) fn collection(plural: &str) -> String {
     format!("/apis/{}/v1/namespaces/{NAMESPACE}/{plural}", group(plural))
 }
 
@@ -145,7 +145,7 @@ fn spec() -> Value {
     })
 }
 
-fn create(plural: &str, name: &str) -> Call {
+pub(super) fn create(plural: &str, name: &str) -> Call {
     let kind = plural.trim_end_matches('s');
     let body = json!({
         "apiVersion": format!("{}/v1", group(plural)), "kind": format!("{}{}", kind[..1].to_uppercase(), &kind[1..]),

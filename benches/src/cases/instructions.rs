@@ -1,0 +1,84 @@
+//! Counts the instructions of single requests with callgrind. The load of the machine does not change them.
+//!
+//! A row includes the work that follows the response, such as the history and the controllers. What an idle server executes in
+//! the same time is subtracted.
+
+mod callgrind;
+mod protobuf;
+mod requests;
+
+use std::time::Duration;
+
+use self::callgrind::Callgrind;
+use self::requests::Client;
+use super::Subject;
+use crate::table::Table;
+use crate::{Options, reference};
+
+pub(super) const CASE: &str = "instructions";
+/// Number of requests of a row.
+const REQUESTS: u32 = 200;
+/// A count may be so many times the recorded one.
+const GROWTH_MAX: f64 = 1.05;
+/// Time for the work that follows the last response.
+const AFTERMATH: Duration = Duration::from_secs(2);
+/// One period of the renewal of leases.
+const IDLE: Duration = Duration::from_secs(10);
+
+/// Measures all rows, in thousands of instructions per request.
+pub(super) async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
+    if !callgrind::is_installed() {
+        anyhow::ensure!(!options.check, "valgrind is missing: as root, `.ci/deps count` installs it");
+        table.skipped(CASE, "valgrind is missing");
+        return Ok(());
+    }
+    let (mut counter, kontiki) = Callgrind::start(&options.kontiki, options.profiles.as_deref())?;
+    let subject = Subject::of(kontiki, options)?;
+    subject.prepare().await?;
+    let mut client = Client::new(&subject.target).await?;
+    counter.begin()?;
+    tokio::time::sleep(AFTERMATH).await;
+    let idle = counter.count("idle", wait(IDLE)).await?;
+    let requests = if options.quick { REQUESTS / 10 } else { REQUESTS };
+    let mut grown = Vec::new();
+    for (name, request, recorded) in requests::ROWS {
+        let load = async {
+            for number in 0..requests {
+                client.send(request, number).await?;
+            }
+            wait(AFTERMATH).await
+        };
+        let busy = counter.count(name, load).await?;
+        let own = busy.instructions - idle.instructions * busy.took.div_duration_f64(idle.took);
+        let (row, thousands) = (format!("{}{name}", reference::COUNT), own / f64::from(requests) / 1e3);
+        table.value(&row, thousands, "k");
+        grown.extend(growth(name, thousands, recorded));
+    }
+    anyhow::ensure!(
+        grown.is_empty() || !options.check,
+        "{}. Find the cause with --profiles and callgrind_annotate. If the work is needed, record the new count in \
+         benches/src/cases/instructions/requests.rs",
+        grown.join("; ")
+    );
+    Ok(())
+}
+
+async fn wait(time: Duration) -> anyhow::Result<()> {
+    tokio::time::sleep(time).await;
+    Ok(())
+}
+
+/// Describes a count that has grown too much.
+fn growth(name: &str, counted: f64, recorded: u32) -> Option<String> {
+    (counted > GROWTH_MAX * f64::from(recorded))
+        .then(|| format!("{name} takes {counted:.0} thousand instructions instead of {recorded}"))
+}
+
+#[test]
+fn a_count_may_grow_by_5_percent() {
+    assert_eq!(growth("read", 209.0, 200), None);
+    assert_eq!(
+        growth("read", 211.0, 200).as_deref(),
+        Some("read takes 211 thousand instructions instead of 200")
+    );
+}
