@@ -8,8 +8,8 @@ use crate::resources::request::options::FieldValidation;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
 use json_tree::{Map, json};
-use schema::decode::TypeError;
-use schema::{Schema, Tree, decode};
+use schema::decode::{Ordinary, TypeError};
+use schema::{Schema, Tree, decode, protobuf};
 
 /// Number of bytes of a body that an error message shows.
 const SNIPPET: usize = 30;
@@ -36,11 +36,7 @@ impl<'a> ExpectedKind<'a> {
 
     /// `v1` or `apps/v1`.
     pub(crate) fn api_version(&self) -> String {
-        if self.group.is_empty() {
-            self.version.to_owned()
-        } else {
-            format!("{}/{}", self.group, self.version)
-        }
+        if self.group.is_empty() { self.version.to_owned() } else { [self.group, "/", self.version].concat() }
     }
 }
 
@@ -74,6 +70,10 @@ pub(crate) fn decode_as(
     if expected.schema.custom.is_some() {
         return custom::decode(context, expected, format, body, validation);
     }
+    if let Some(ordinary) = in_one_pass(expected, format, body) {
+        context.empties.keep(ordinary.empties);
+        return Ok(DecodedBody { tree: ordinary.tree });
+    }
     let (mut tree, duplicates) = match format {
         Format::Protobuf => (
             crate::resources::encoding::protobuf::decode(expected.schema, body)
@@ -85,7 +85,7 @@ pub(crate) fn decode_as(
     check_identity(expected, &mut tree, body)?;
     let unhandled =
         |why: &dyn std::fmt::Display| unhandled(expected, expected.version, expected.kind, &why.to_string());
-    context.empties.note(expected.schema, &tree);
+    context.empties.keep(decode::Empties::of(expected.schema, &tree));
     let strict = match decode::conform(expected.schema, &mut tree) {
         Ok(unknown) if duplicates.is_empty() && unknown.len() < 2 => {
             unknown.iter().map(|path| decode::unknown_field(path)).collect()
@@ -110,6 +110,31 @@ pub(crate) fn decode_as(
     report(context, expected, validation, &strict)?;
     schema::default::apply(expected.schema, &mut tree)?;
     Ok(DecodedBody { tree })
+}
+
+/// Decodes a body about which there is nothing to report. The general steps handle all others.
+fn in_one_pass(expected: ExpectedKind<'_>, format: Format, body: &[u8]) -> Option<Ordinary> {
+    let api_version = expected.api_version();
+    let is_expected = |sent: &str, wanted: &str| sent.is_empty() || sent == wanted;
+    let mut ordinary = match format {
+        Format::Json => decode::ordinary(expected.schema, body)?,
+        Format::Protobuf => {
+            let envelope = protobuf::unwrap(body).ok().filter(|envelope| {
+                is_expected(&envelope.api_version, &api_version) && is_expected(&envelope.kind, expected.kind)
+            })?;
+            protobuf::ordinary(expected.schema, envelope.raw)?
+        }
+        _ => return None,
+    };
+    let (inner, object) = (expected.schema.as_struct()?, ordinary.tree.as_object_mut()?);
+    for (name, wanted) in [("apiVersion", &*api_version), ("kind", expected.kind)] {
+        match object.get(name) {
+            Some(sent) if sent.as_str() == Some(wanted) => {}
+            Some(_) => return None,
+            None => drop(object.put(inner.field(name)?.key.clone(), wanted.into())),
+        }
+    }
+    Some(ordinary)
 }
 
 fn parse(expected: ExpectedKind<'_>, format: Format, body: &[u8]) -> ApiResult<(Tree, Vec<String>)> {

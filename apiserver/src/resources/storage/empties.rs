@@ -3,6 +3,7 @@
 //! always printed is read back as `null`. This module reproduces that, also for
 //! dry runs.
 
+use json_tree::Map;
 use schema::decode::Empties;
 use schema::{Schema, Shape, Tree};
 use std::borrow::Cow;
@@ -16,6 +17,11 @@ impl SentEmpty {
     /// Notes those of a body before it is conformed. If a patch is tried again, the last result counts.
     pub(crate) fn note(&self, schema: &Schema, tree: &Tree) {
         self.0.lock().expect("no panic while the lock is held").0 = Empties::of(schema, tree);
+    }
+
+    /// Keeps those that decoding has found. If a patch is tried again, the last result counts.
+    pub(crate) fn keep(&self, empties: Empties) {
+        self.0.lock().expect("no panic while the lock is held").0 = empties;
     }
 
     /// Notes whether a body has labels, before it gets its defaults.
@@ -36,7 +42,8 @@ impl SentEmpty {
 
 /// The object as it is read back from the store.
 pub(crate) fn settled<'a>(schema: &Schema, tree: Cow<'a, Tree>) -> Cow<'a, Tree> {
-    if !holds_empty_list(&tree) {
+    // Custom resources are stored as JSON.
+    if schema.custom.is_some() || !holds_empty_list(&tree) {
         return tree;
     }
     let mut settled = tree.into_owned();
@@ -44,10 +51,11 @@ pub(crate) fn settled<'a>(schema: &Schema, tree: Cow<'a, Tree>) -> Cow<'a, Tree>
     Cow::Owned(settled)
 }
 
-/// Whether the object has an empty list outside managedFields. Most objects have none and are not copied.
+/// Whether the object has an empty list outside managedFields. Most objects have none, and are neither parsed nor copied.
 fn holds_empty_list(tree: &Tree) -> bool {
     match tree {
         Tree::Array(items) => items.is_empty() || items.iter().any(holds_empty_list),
+        Tree::Object(members) if is_text_without_empty_list(members) => false,
         Tree::Object(members) => {
             members.iter().any(|(key, value)| key != "managedFields" && holds_empty_list(value))
         }
@@ -55,11 +63,16 @@ fn holds_empty_list(tree: &Tree) -> bool {
     }
 }
 
+fn is_text_without_empty_list(members: &Map) -> bool {
+    members.outline().is_some_and(|outline| !outline.has_empty_list)
+}
+
 fn settle(schema: &Schema, tree: &mut Tree) {
     match (&schema.shape, tree) {
+        (_, Tree::Object(members)) if is_text_without_empty_list(members) => {}
         (Shape::Struct(inner), Tree::Object(members)) => {
-            for field in &inner.fields {
-                let Some(value) = members.get_mut(&field.name) else { continue };
+            for (name, value) in members.iter_mut() {
+                let Some(field) = inner.field(name) else { continue };
                 let is_list = matches!(field.child.shape, Shape::List(_)) && !field.omission.pointer;
                 if is_list && !field.omission.omit_empty && value.as_array().is_some_and(Vec::is_empty) {
                     *value = Tree::Null;
