@@ -170,7 +170,7 @@ async fn a_secret_is_encrypted_in_the_store() {
     let view = cluster.store.view();
     let entry = view.list("secrets", None, None).next().expect("the secret is stored");
     assert!(entry.object.sealing.is_some());
-    assert!(!entry.object.bytes.windows(CANARY.len()).any(|window| window == CANARY.as_bytes()));
+    assert!(!entry.object.bytes.read().windows(CANARY.len()).any(|window| window == CANARY.as_bytes()));
     let list = cluster.must("GET", "/api/v1/secrets", Value::Null).await;
     assert_eq!(list["items"][0]["data"]["k"], CANARY);
 }

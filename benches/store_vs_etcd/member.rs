@@ -99,7 +99,7 @@ async fn write(store: Store, client: usize, bytes: usize, end: Instant) -> Resul
         let origin =
             Origin { time_us, user: "bench".into(), client: "bench".into(), request: "update".into() };
         let operations =
-            vec![Operation::Put(Object { bytes: object.bytes.to_vec().into(), ..object.clone() })];
+            vec![Operation::Put(Object { bytes: object.bytes.read().into_owned().into(), ..object.clone() })];
         store
             .propose(Transaction { operations, origin: Some(Arc::new(origin)), ..Transaction::default() })
             .await?;

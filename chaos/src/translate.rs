@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use raft_store::{
     Change, ChangeKind, Entry, Interest, Key, Object, Operation, Precondition, Revision, Term, Transaction,
 };
@@ -52,7 +51,7 @@ fn object(key: &ObjectKey, id: Id, content: &Content) -> Object {
         owners: vec![content.owner.into()],
         metadata: 0..0,
         revision_at: 0,
-        bytes: Bytes::from(bytes),
+        bytes: bytes.into(),
     }
 }
 
@@ -105,7 +104,8 @@ pub fn object_key(key: &Key) -> ObjectKey {
 
 pub fn version(entry: &Entry) -> Version {
     let object = &entry.object;
-    let text = std::str::from_utf8(&object.bytes).expect("the simulator writes text");
+    let bytes = object.bytes.read();
+    let text = std::str::from_utf8(&bytes).expect("the simulator writes text");
     let mut parts = text.split(' ');
     let mut id = || parse(parts.next().expect("an id"));
     let (id, uid) = (id(), id());

@@ -80,10 +80,13 @@ impl Limits {
     /// Whether the log is long enough for a snapshot. This is checked after every write, so `snapshot_bytes`, which
     /// reads the disk, is only called if the result depends on it.
     pub(crate) fn wants_snapshot(&self, log_bytes: usize, snapshot_bytes: impl FnOnce() -> u64) -> bool {
-        let limit = |snapshot: u64| snapshot.min(256 << 20).max(snapshot / 4);
+        let limit = |snapshot: u64| snapshot.min(LONG_LOG_BYTES).max(snapshot / 4);
         log_bytes > self.log_bytes_max && log_bytes as u64 > limit(snapshot_bytes())
     }
 }
+
+/// The log of a large state grows to this size between two snapshots, and further only with the size of the snapshot's file.
+pub(crate) const LONG_LOG_BYTES: u64 = 256 << 20;
 
 /// History may exceed its limits by this fraction, so that one command compacts a sixteenth of it instead of one
 /// change.
@@ -126,7 +129,6 @@ impl Retention {
 mod tests {
     use std::sync::Arc;
 
-    use bytes::Bytes;
     use mvcc::{Command, CommandBody, Key, Object, Operation, ProposalId, State, Term, Transaction};
 
     use super::*;
@@ -134,7 +136,7 @@ mod tests {
     /// A history of this many changes of a kilobyte each.
     fn history(changes: usize) -> History {
         let key = Key { resource: "r".into(), namespace: "".into(), name: Arc::from("n") };
-        let bytes = Bytes::from(vec![0; 1024]);
+        let bytes = vec![0; 1024].into();
         let (metadata, revision_at) = (0..0, 0);
         let (labels, attributes, owners) = (Vec::new(), Vec::new(), Vec::new());
         let (uid, version, sealing) = ("u".into(), "v1".into(), None);

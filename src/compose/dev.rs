@@ -112,7 +112,7 @@ fn is_settled(view: &View, writers: Writers) -> bool {
     let have_conditions = |resource| {
         let word = b"\"conditions\"";
         view.list(resource, None, None)
-            .all(|one| one.object.bytes.windows(word.len()).any(|part| part == word))
+            .all(|one| one.object.bytes.read().windows(word.len()).any(|part| part == word))
     };
     let of_api = has("apiservices.apiregistration.k8s.io", "", "v1.")
         && view

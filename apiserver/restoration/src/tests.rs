@@ -75,7 +75,7 @@ fn view(objects: &[Stored]) -> View {
 }
 
 fn open(object: &Object) -> Option<Value> {
-    json_tree::parse(&object.bytes).ok()
+    json_tree::parse(&object.bytes.read()).ok()
 }
 
 struct Outcome {

@@ -65,8 +65,9 @@ pub(super) fn weigh(context: &Context, kind: &Kind, body: &[u8]) -> usize {
         }
         _ => view.find(&kind.stored_as, context.namespace(), &context.info.path_name),
     };
-    let stored = stored.map_or(&[][..], |entry| &entry.object.bytes);
-    bodies::pass(body.len() + stored.len(), || {
-        weight::of_body(context.content_type(), body) + weight::of_json(stored)
+    let stored = stored.map(|entry| &entry.object.bytes);
+    bodies::pass(body.len() + stored.map_or(0, |bytes| bytes.len()), || {
+        let stored = stored.map(|bytes| bytes.read()).unwrap_or_default();
+        weight::of_body(context.content_type(), body) + weight::of_json(&stored)
     })
 }

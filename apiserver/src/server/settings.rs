@@ -18,8 +18,9 @@ impl ApiServer {
     /// The settings that differ from their defaults, by name. `None` if the cluster has no leader at present.
     pub async fn stored_settings(&self) -> Option<Tree> {
         let view = self.inner.store.linearizable().await.ok()?;
-        let stored =
-            view.entry(&settings::key()).and_then(|entry| serde_json::from_slice(&entry.object.bytes).ok());
+        let stored = view
+            .entry(&settings::key())
+            .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
         Some(stored.map_or(Tree::Null, |stored: Tree| stored["data"].clone()))
     }
 

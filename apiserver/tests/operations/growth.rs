@@ -224,7 +224,7 @@ async fn with_guest() -> (Store, Local, Local) {
 async fn store_with(store: &Store, resource: &str, name: &str, old: &str, new: &str) {
     let entry = store.view().get(&Key::new(resource, "default", name)).expect("the object exists");
     let mut object = entry.object.clone();
-    let text = String::from_utf8_lossy(&object.bytes).into_owned();
+    let text = String::from_utf8_lossy(&object.bytes.read()).into_owned();
     if text.find(old).expect("the text is there") < object.metadata.end as usize {
         object.metadata.end += u32::try_from(new.len() - old.len()).expect("a short text");
     }

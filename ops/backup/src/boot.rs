@@ -31,7 +31,7 @@ pub async fn boot(state: &Frozen, keyring: Option<Keyring>) -> Result<Census, Fa
 
 async fn list(store: &Store, state: &Frozen, keyring: Option<Keyring>) -> Result<Census, Failure> {
     store.propose(Transaction::default()).await.step("a store from the backup accepts no write")?;
-    if store.hash() != state.view().hash() {
+    if !state.view().hashes().any(|hash| hash == store.hash()) {
         return Err(Failure::new(Code::Damaged, "a store from the backup has another state"));
     }
     let config = Config {

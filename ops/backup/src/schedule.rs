@@ -70,7 +70,7 @@ struct Confirmation(Option<JoinHandle<Option<(Timestamp, LoadedState)>>>);
 /// Whether a cluster is a copy for a rehearsal.
 pub fn is_copy(view: &View) -> bool {
     let Some(entry) = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME) else { return false };
-    let settings: json_tree::Value = serde_json::from_slice(&entry.object.bytes).unwrap_or_default();
+    let settings: json_tree::Value = serde_json::from_slice(&entry.object.bytes.read()).unwrap_or_default();
     settings["data"][api_objects::rehearsal::SETTING].as_str().is_some_and(|of| !of.trim().is_empty())
 }
 
@@ -89,7 +89,7 @@ impl Schedule {
     pub fn of(view: &View) -> Result<Option<Self>, Failure> {
         let entry = view.find("configmaps", "kube-system", CONFIG_MAP);
         let Some(entry) = entry.filter(|_| !is_copy(view)) else { return Ok(None) };
-        let read = serde_json::from_slice::<json_tree::Value>(&entry.object.bytes)
+        let read = serde_json::from_slice::<json_tree::Value>(&entry.object.bytes.read())
             .and_then(|object| Self::deserialize(&object["data"]));
         let valid = read.ok().filter(|read| {
             (read.directory.is_absolute() || is_url(&read.directory))

@@ -95,10 +95,10 @@ struct Encoder<'a> {
 pub fn open(object: &Object, keyring: Option<&Keyring>) -> Option<Value> {
     let Key { resource, namespace, name } = &object.key;
     match object.sealing {
-        None => serde_json::from_slice(&object.bytes).ok(),
+        None => serde_json::from_slice(&object.bytes.read()).ok(),
         Some(_) => serde_json::from_slice(
             &keyring?
-                .open(AssociatedData { resource, namespace, name, uid: &object.uid }, &object.bytes)
+                .open(AssociatedData { resource, namespace, name, uid: &object.uid }, &object.bytes.read())
                 .ok()?,
         )
         .ok(),

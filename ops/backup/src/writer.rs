@@ -236,8 +236,7 @@ pub(crate) fn lineage(store: &Store, existing: &[Backup]) -> Result<Lineage, Fai
     // The state is read after the archive, which may still grow.
     let is_lost = |reach: &ArchivePosition| {
         let (state, revision) = (store.frozen(), Revision(reach.revision));
-        revision > state.view().revision()
-            || state.hash_at(revision).is_some_and(|hash| hash.to_string() != reach.hash)
+        revision > state.view().revision() || state.contradicts(revision, &reach.hash)
     };
     let is_alone = store.members().len() == 1;
     history::lineage(existing, &Member::of(store), &|reach| is_alone && is_lost(reach), &Backup::reach)

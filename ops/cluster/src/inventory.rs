@@ -216,7 +216,7 @@ impl Inventory {
         let stored = || {
             let view = store.view();
             let entry = view.find("configmaps", "kube-system", joining::CONFIG_MAP)?;
-            let object: json_tree::Value = serde_json::from_slice(&entry.object.bytes).ok()?;
+            let object: json_tree::Value = serde_json::from_slice(&entry.object.bytes.read()).ok()?;
             let text = object["data"][cluster::FILE].as_str()?;
             (serde_json::from_str::<ClusterSettings>(text).ok()? != *used).then(|| text.to_owned())
         };

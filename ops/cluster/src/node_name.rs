@@ -32,8 +32,9 @@ pub fn check_renamed(store: &Store, before: &str, (name, address): (&str, IpAddr
         return Ok(());
     }
     let view = store.view();
-    let known =
-        view.find("nodes", "", name).and_then(|entry| serde_json::from_slice(&entry.object.bytes).ok());
+    let known = view
+        .find("nodes", "", name)
+        .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
     known.and_then(|known| conflict(known, name, address)).map_or(Ok(()), Err)?;
     tracing::warn!(
         name,

@@ -193,8 +193,10 @@ impl Rekeying<'_> {
         let Key { resource, namespace, name } = &entry.object.key;
         let bond = || AssociatedData { resource, namespace, name, uid: &entry.object.uid };
         let mut bytes = match self.old.filter(|_| object.sealing.is_some()) {
-            Some(old) => old.open(bond(), &object.bytes).step(&format!("cannot decrypt {}", object.key))?,
-            None => object.bytes.to_vec(),
+            Some(old) => {
+                old.open(bond(), &object.bytes.read()).step(&format!("cannot decrypt {}", object.key))?
+            }
+            None => object.bytes.read().into_owned(),
         };
         if is_owned {
             bytes = String::from_utf8_lossy(&bytes).replace(before, after).into_bytes();

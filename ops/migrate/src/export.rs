@@ -270,7 +270,8 @@ fn public_key(private: &str) -> Option<String> {
 fn note_settings(server: &Path, view: &View, report: &mut Report) -> Result<(), Failure> {
     let cluster = ClusterSettings::read(server)?.unwrap_or_default();
     let stored = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME);
-    let stored = stored.and_then(|entry| json_tree::parse(&entry.object.bytes).ok()).unwrap_or_default();
+    let stored =
+        stored.and_then(|entry| json_tree::parse(&entry.object.bytes.read()).ok()).unwrap_or_default();
     let settings: BTreeMap<&str, &str> =
         entries_at(&stored, "data").into_iter().filter(|(_, value)| !value.is_empty()).collect();
     let issuers = settings.get("service-account-issuer").copied().unwrap_or(access::tokens::DEFAULT_ISSUER);

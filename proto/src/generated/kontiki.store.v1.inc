@@ -241,9 +241,19 @@ pub struct Entry {
     pub revision: u64,
     #[prost(uint64, tag = "3")]
     pub created: u64,
+    /// Only in snapshots of format 3. If it is above 0, the object has no bytes, and
+    /// they are `edits` of a base before this entry: 1 names the last one, 1024 at most.
+    #[prost(uint32, tag = "5")]
+    pub base_distance: u32,
+    /// A script, as raft-store/mvcc/src/edits.rs describes it.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub edits: ::prost::bytes::Bytes,
+    /// Whether later entries may refer to the bytes of this object.
+    #[prost(bool, tag = "7")]
+    pub is_base: bool,
 }
 /// One change of the history, as a snapshot stores it.
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Change {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
@@ -258,11 +268,11 @@ pub struct Change {
     /// The revision that wrote the previous content; 0 if there was none.
     #[prost(uint64, tag = "5")]
     pub previous_revision: u64,
-    /// The content, if no earlier record of the file contains it.
-    #[prost(message, optional, tag = "6")]
-    pub entry: ::core::option::Option<Entry>,
-    #[prost(message, optional, tag = "7")]
-    pub previous: ::core::option::Option<Entry>,
+    /// The encoded Entry, if no earlier record of the file contains it.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub entry: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    pub previous: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(message, optional, tag = "8")]
     pub origin: ::core::option::Option<Origin>,
 }
@@ -295,7 +305,7 @@ pub struct SnapshotHeader {
     pub revision: u64,
     #[prost(uint64, tag = "2")]
     pub compacted: u64,
-    /// The replicated feature level. It is above 0 only in snapshots of format 2.
+    /// The replicated feature level. It is above 0 only in snapshots of formats 2 and 3.
     #[prost(uint32, tag = "3")]
     pub feature_level: u32,
     /// Numbers of records that follow.
@@ -313,6 +323,9 @@ pub struct SnapshotHeader {
     /// Id of the snapshot, unique within its member.
     #[prost(string, tag = "9")]
     pub id: ::prost::alloc::string::String,
+    /// Only in format 3: about the size that the file would have without edits.
+    #[prost(uint64, tag = "11")]
+    pub whole_bytes: u64,
 }
 /// A position in the Raft log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

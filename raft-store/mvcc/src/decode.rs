@@ -11,7 +11,7 @@ use prost::Message as _;
 use prost::encoding::{WireType, decode_varint};
 
 use crate::state::{Command, ProposalId};
-use crate::types::{CommandBody, Key, Object, Operation, Origin, Term, Transaction};
+use crate::types::{CommandBody, Key, Object, Operation, Origin, Precondition, Revision, Term, Transaction};
 use crate::wire;
 
 /// The fields of a message that have not been read yet.
@@ -43,14 +43,17 @@ impl<'a> Fields<'a> {
 
     fn varint(&self, field: u8, kind: WireType) -> Option<(u64, &'a [u8])> {
         let mut rest = self.rest.strip_prefix(&[field << 3 | kind as u8])?;
-        Some((decode_varint(&mut rest).ok()?, rest))
+        match rest {
+            [small @ ..0x80, rest @ ..] => Some((u64::from(*small), rest)),
+            _ => Some((decode_varint(&mut rest).ok()?, rest)),
+        }
     }
 
-    fn small(&mut self, field: u8) -> Option<u32> {
+    pub(crate) fn small(&mut self, field: u8) -> Option<u32> {
         self.number(field).unwrap_or(0).try_into().ok()
     }
 
-    fn bytes(&mut self, field: u8) -> &'a [u8] {
+    pub(crate) fn bytes(&mut self, field: u8) -> &'a [u8] {
         self.element(field).unwrap_or_default()
     }
 
@@ -66,7 +69,7 @@ impl<'a> Fields<'a> {
 
 /// Reads one transaction after the other. They share the strings that equal those at the same place in the previous one, such as
 /// the resource, the labels and the user.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Transactions {
     strings: Vec<Arc<str>>,
     position: usize,
@@ -75,7 +78,7 @@ pub struct Transactions {
 impl Transactions {
     /// Reads a `Command` message, which must be a part of `buffer`. The bytes of objects are slices of that buffer.
     pub fn read(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Command> {
-        self.position = 0;
+        self.begin();
         Fields::of(message, |fields| {
             let proposal = ProposalId(u128::from_be_bytes(fields.bytes(1).try_into().ok()?));
             let feature_level = fields.small(2)?;
@@ -84,17 +87,42 @@ impl Transactions {
         })
     }
 
+    /// Begins the next message.
+    pub(crate) fn begin(&mut self) {
+        self.position = 0;
+    }
+
     fn transaction(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Transaction> {
-        let condition =
-            |message| wire::read_precondition(proto::store::Precondition::decode(message).ok()?).ok();
         Fields::of(message, |fields| {
             Some(Transaction {
-                preconditions: fields.repeated(1, condition)?,
+                preconditions: fields.repeated(1, |message| self.precondition(message))?,
                 operations: fields.repeated(2, |message| self.operation(buffer, message))?,
                 fence: fields.number(3).map(Term),
                 origin: optional(fields.element(4), |message| self.origin(message))?,
             })
         })
+    }
+
+    fn precondition(&mut self, message: &[u8]) -> Option<Precondition> {
+        let number = message.first()? >> 3;
+        let usual = Fields::of(message, |fields| match (number, fields.element(number)?) {
+            (1, key) => self.key(key).map(Precondition::Absent),
+            (2, key) => self.key(key).map(Precondition::Exists),
+            (3..=5, nested) => Fields::of(nested, |fields| {
+                let key = self.key(fields.element(1)?)?;
+                Some(match number {
+                    3 => Precondition::AtRevision(key, Revision(fields.number(2).unwrap_or(0))),
+                    4 => Precondition::Uid(key, self.text(fields.bytes(2))?),
+                    _ => Precondition::Attribute {
+                        key,
+                        name: self.text(fields.bytes(2))?,
+                        value: self.text(fields.bytes(3))?,
+                    },
+                })
+            }),
+            _ => None,
+        });
+        usual.or_else(|| wire::read_precondition(proto::store::Precondition::decode(message).ok()?).ok())
     }
 
     fn operation(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Operation> {
@@ -104,7 +132,7 @@ impl Transactions {
         })
     }
 
-    fn object(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Object> {
+    pub(crate) fn object(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Object> {
         Fields::of(message, |fields| {
             Some(Object {
                 key: self.key(fields.element(1)?)?,
@@ -116,7 +144,7 @@ impl Transactions {
                 owners: fields.repeated(7, |owner| self.text(owner))?,
                 metadata: fields.small(8)?..fields.small(9)?,
                 revision_at: fields.small(10)?,
-                bytes: buffer.slice_ref(fields.bytes(11)),
+                bytes: buffer.slice_ref(fields.bytes(11)).into(),
             })
         })
     }

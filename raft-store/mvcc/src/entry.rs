@@ -1,9 +1,9 @@
 //! The types that a command produces: stored versions, changes and outcomes.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use crate::hash::{self, Digest};
+use crate::hash::{self, HashForm};
 use crate::types::{Interest, Key, Object, Origin, Revision};
 
 /// A stored version of an object. All readers share it.
@@ -15,49 +15,70 @@ pub struct Entry {
     pub revision: Revision,
     /// The revision that created the object.
     pub created: Revision,
-    digest: Digest,
-    checked: CheckedFlag,
+    xxh3: [u64; 2],
+    cost: usize,
+    known: Known,
 }
 
-/// Whether the content has passed [`Entry::passes`]. It is no part of the state: it is neither stored nor compared.
+/// What has been found out about a version. It is no part of the state: it is neither stored nor compared.
 #[derive(Debug, Default)]
-struct CheckedFlag(AtomicBool);
+struct Known {
+    /// Whether the content has passed [`Entry::passes`].
+    is_checked: AtomicBool,
+    /// Only a state below [`crate::Feature::CompactState`] asks for it.
+    sha256: OnceLock<Box<[u64; 4]>>,
+}
 
-impl Clone for CheckedFlag {
+impl Clone for Known {
     fn clone(&self) -> Self {
         Self::default()
     }
 }
 
-impl PartialEq for CheckedFlag {
+impl PartialEq for Known {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for CheckedFlag {}
+impl Eq for Known {}
 
 impl Entry {
     /// Creates a stored version and computes its digest for the state hash, which is needed more than once.
     pub fn new(object: Object, revision: Revision, created: Revision) -> Self {
-        let digest = hash::digest(&object, revision, created);
-        Self { object, revision, created, digest, checked: CheckedFlag::default() }
+        let xxh3 = hash::xxh3(&object, &object.bytes.read(), revision, created);
+        Self { cost: object.cost(), object, revision, created, xxh3, known: Known::default() }
+    }
+
+    /// As [`Entry::new`], for a caller that has the bytes of the object in one piece.
+    pub(crate) fn with_text(object: Object, text: &[u8], revision: Revision, created: Revision) -> Self {
+        let xxh3 = hash::xxh3(&object, text, revision, created);
+        Self { cost: object.cost(), object, revision, created, xxh3, known: Known::default() }
+    }
+
+    /// [`Object::cost`], without computing it again.
+    pub fn cost(&self) -> usize {
+        self.cost
     }
 
     /// Runs the check of the content that the reader of the store needs, unless this version has passed it before. All calls must
     /// pass the same check.
     pub fn passes(&self, check: impl FnOnce(&Object) -> bool) -> bool {
-        let has_passed = self.checked.0.load(Ordering::Relaxed);
+        let has_passed = self.known.is_checked.load(Ordering::Relaxed);
         if !has_passed && check(&self.object) {
-            self.checked.0.store(true, Ordering::Relaxed);
+            self.known.is_checked.store(true, Ordering::Relaxed);
             return true;
         }
         has_passed
     }
 
     /// The digest that this version adds to the state hash.
-    pub(crate) fn digest(&self) -> &Digest {
-        &self.digest
+    pub(crate) fn digest(&self, form: HashForm) -> &[u64] {
+        let sha256 = || Box::new(hash::sha256(&self.object, self.revision, self.created));
+        match form {
+            HashForm::Xxh3 => &self.xxh3,
+            HashForm::Sha256 => &**self.known.sha256.get_or_init(sha256),
+        }
     }
 }
 
@@ -98,7 +119,7 @@ impl Change {
     /// The memory that this change is counted with in the history, in bytes. The previous content is counted with the
     /// change that wrote it.
     pub fn cost(&self) -> usize {
-        self.entry.object.cost()
+        self.entry.cost
     }
 }
 

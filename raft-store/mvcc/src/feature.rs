@@ -24,12 +24,20 @@ pub enum Feature {
     /// The settings `sized-volumes` and `volume-backup-interval`, and operations on volumes. An earlier leader would not delete
     /// the new volumes, and would schedule pods to a volume that is being moved.
     VolumeCopies,
+    /// The state hash in the form [`crate::HashForm::Xxh3`], and snapshots of format 3, which have that hash and store similar
+    /// objects as edits. Earlier versions could neither compare the hash nor read the snapshots and backups.
+    CompactState,
 }
 
 impl Feature {
     /// Every feature.
-    pub const ALL: [Self; 4] =
-        [Self::LeveledSnapshots, Self::AccessSettings, Self::IngressAnnotations, Self::VolumeCopies];
+    pub const ALL: [Self; 5] = [
+        Self::LeveledSnapshots,
+        Self::AccessSettings,
+        Self::IngressAnnotations,
+        Self::VolumeCopies,
+        Self::CompactState,
+    ];
 
     /// The lowest level at which the feature may be used.
     pub const fn level(self) -> u32 {
@@ -37,7 +45,7 @@ impl Feature {
             Self::LeveledSnapshots => 1,
             Self::AccessSettings => 2,
             Self::IngressAnnotations => 3,
-            Self::VolumeCopies => 4,
+            Self::VolumeCopies | Self::CompactState => 4,
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use prost::encoding::{WireType, encode_varint, encoded_len_varint};
 
+use crate::object_bytes::ObjectBytes;
 use crate::types::{Key, Object, Origin, Revision};
 
 /// Appends the fields of a message to a buffer. As in proto3, a field with its default value is left out.
@@ -11,18 +12,29 @@ pub struct Fields<'a>(pub(crate) &'a mut Vec<u8>);
 
 /// Appends a message, preceded by its length.
 pub fn delimited(buffer: &mut Vec<u8>, fields: impl FnOnce(&mut Fields<'_>)) {
-    // Right for most objects. Smaller messages are cheap to move.
-    const GUESS: usize = 2;
+    // Right for most objects.
+    with_length::<2>(buffer, fields);
+}
+
+/// The message is moved unless its length takes `GUESS` bytes.
+fn with_length<const GUESS: usize>(buffer: &mut Vec<u8>, fields: impl FnOnce(&mut Fields<'_>)) {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; GUESS]);
     fields(&mut Fields(buffer));
-    let length = buffer.len() - start - GUESS;
-    let width = encoded_len_varint(length as u64);
-    if width != GUESS {
-        buffer.resize(start + width.max(GUESS) + length, 0);
-        buffer.copy_within(start + GUESS..start + GUESS + length, start + width);
-        buffer.truncate(start + width + length);
+    match (GUESS, buffer.len() - start - GUESS) {
+        (1, length @ ..0x80) => buffer[start] = length as u8,
+        (2, length @ 0x80..0x4000) => {
+            buffer[start..start + 2].copy_from_slice(&[length as u8 | 0x80, (length >> 7) as u8]);
+        }
+        (_, length) => move_behind_length(buffer, start, length),
     }
+}
+
+fn move_behind_length(buffer: &mut Vec<u8>, start: usize, length: usize) {
+    let (message, width) = (buffer.len() - length..buffer.len(), encoded_len_varint(length as u64));
+    buffer.resize(message.end.max(start + width + length), 0);
+    buffer.copy_within(message, start + width);
+    buffer.truncate(start + width + length);
     encode_varint(length as u64, &mut &mut buffer[start..start + width]);
 }
 
@@ -40,8 +52,7 @@ impl<'a> Fields<'a> {
     /// A field of an integer or enum type.
     pub fn number(&mut self, field: u32, value: u64) {
         if value != 0 {
-            encode_key(field, WireType::Varint, self.0);
-            encode_varint(value, self.0);
+            self.head(field, WireType::Varint, value);
         }
     }
 
@@ -54,7 +65,7 @@ impl<'a> Fields<'a> {
 
     /// A field of the type `Key`.
     pub fn key(&mut self, field: u32, key: &Key) {
-        self.message(field, |fields| {
+        self.short_message(field, |fields| {
             fields.bytes(1, key.resource.as_bytes());
             fields.bytes(2, key.namespace.as_bytes());
             fields.bytes(3, key.name.as_bytes());
@@ -63,7 +74,7 @@ impl<'a> Fields<'a> {
 
     /// A field of the type `Origin`.
     pub fn origin(&mut self, field: u32, origin: &Origin) {
-        self.message(field, |fields| {
+        self.short_message(field, |fields| {
             fields.number(1, origin.time_us.cast_unsigned());
             fields.bytes(2, origin.user.as_bytes());
             fields.bytes(3, origin.client.as_bytes());
@@ -72,13 +83,19 @@ impl<'a> Fields<'a> {
     }
 
     /// The fields of an `Entry` whose object has this content.
-    pub(crate) fn version(&mut self, object: &Object, content: &[u8], revision: Revision, created: Revision) {
+    pub(crate) fn version(
+        &mut self,
+        object: &Object,
+        content: Option<&ObjectBytes>,
+        revision: Revision,
+        created: Revision,
+    ) {
         self.object(1, object, content);
         self.number(2, revision.0);
         self.number(3, created.0);
     }
 
-    pub(crate) fn object(&mut self, field: u32, object: &Object, content: &[u8]) {
+    pub(crate) fn object(&mut self, field: u32, object: &Object, content: Option<&ObjectBytes>) {
         self.message(field, |fields| {
             fields.key(1, &object.key);
             fields.bytes(2, object.uid.as_bytes());
@@ -90,13 +107,16 @@ impl<'a> Fields<'a> {
             fields.number(8, object.metadata.start.into());
             fields.number(9, object.metadata.end.into());
             fields.number(10, object.revision_at.into());
-            fields.bytes(11, content);
+            if let Some(content) = content.filter(|content| !content.is_empty()) {
+                fields.head(11, WireType::LengthDelimited, content.len() as u64);
+                content.append_to(0..content.len(), fields.0);
+            }
         });
     }
 
     fn pairs(&mut self, field: u32, pairs: &[(Arc<str>, Arc<str>)]) {
         for (name, value) in pairs {
-            self.message(field, |fields| {
+            self.short_message(field, |fields| {
                 fields.bytes(1, name.as_bytes());
                 fields.bytes(2, value.as_bytes());
             });
@@ -105,13 +125,37 @@ impl<'a> Fields<'a> {
 
     /// The value of an optional or repeated field, which is written even if it is empty.
     fn element(&mut self, field: u32, value: &[u8]) {
-        encode_key(field, WireType::LengthDelimited, self.0);
-        encode_varint(value.len() as u64, self.0);
+        self.head(field, WireType::LengthDelimited, value.len() as u64);
         self.0.extend_from_slice(value);
     }
 
     pub(crate) fn message(&mut self, field: u32, fields: impl FnOnce(&mut Fields<'_>)) {
-        encode_key(field, WireType::LengthDelimited, self.0);
+        self.0.push(tag(field, WireType::LengthDelimited));
         delimited(self.0, fields);
     }
+
+    /// A message that mostly has fewer than 128 bytes.
+    pub(crate) fn short_message(&mut self, field: u32, fields: impl FnOnce(&mut Fields<'_>)) {
+        self.0.push(tag(field, WireType::LengthDelimited));
+        with_length::<1>(self.0, fields);
+    }
+
+    /// The tag of a field, and its value or its length.
+    #[inline]
+    fn head(&mut self, field: u32, kind: WireType, mut number: u64) {
+        if number < 0x80 {
+            return self.0.extend_from_slice(&[tag(field, kind), number as u8]);
+        }
+        self.0.push(tag(field, kind));
+        while number >= 0x80 {
+            self.0.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.0.push(number as u8);
+    }
+}
+
+fn tag(field: u32, kind: WireType) -> u8 {
+    assert!(field < 16, "the tag of a field has one byte");
+    (field << 3) as u8 | kind as u8
 }

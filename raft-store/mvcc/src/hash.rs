@@ -6,42 +6,50 @@
 use std::fmt;
 
 use sha2::{Digest as _, Sha256};
+use twox_hash::{XxHash3_64, XxHash3_128};
 
+use crate::feature::Feature;
 use crate::fields::delimited;
 use crate::types::{Object, Revision};
 
-/// SHA-256 of one stored version in canonical form, as four numbers of 64 bits.
-pub(crate) type Digest = [u64; 4];
-
-/// Hashes the canonical form of a stored version: the length of its protobuf encoding without the object's bytes, that
-/// encoding, then the bytes. Large objects are therefore hashed without being copied.
-pub(crate) fn digest(object: &Object, revision: Revision, created: Revision) -> Digest {
-    let mut header = Vec::with_capacity(512);
-    delimited(&mut header, |fields| fields.version(object, &[], revision, created));
-    let hash = Sha256::new().chain_update(&header).chain_update(&object.bytes).finalize();
-    let mut lanes = [0; 4];
-    for (lane, chunk) in lanes.iter_mut().zip(hash.chunks_exact(8)) {
-        *lane = u64::from_le_bytes(chunk.try_into().expect("chunks of eight bytes"));
-    }
-    lanes
+/// The algorithm of the state hash: canonical form, digest and sum. Hashes of different forms cannot be compared. Members send
+/// each other its number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HashForm {
+    /// Four sums of 64 bits over SHA-256.
+    Sha256 = 1,
+    /// Two sums of 64 bits over XXH3-128, followed by zeros.
+    Xxh3 = 2,
 }
 
 /// The sum of the digests of all stored versions. The order of additions and removals does not matter, so two members
 /// that store the same versions have the same hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct StateHash(Digest);
+pub struct StateHash([u64; 4]);
+
+/// The checksum of a file, with the algorithm of a form.
+pub struct Checksum(Hasher);
+
+enum Hasher {
+    Sha256(Sha256),
+    Xxh3(Box<XxHash3_128>),
+}
+
+impl HashForm {
+    /// The form that the members of a cluster use at a feature level.
+    pub fn at(feature_level: u32) -> Self {
+        if feature_level >= Feature::CompactState.level() { Self::Xxh3 } else { Self::Sha256 }
+    }
+}
 
 impl StateHash {
-    /// The version of the algorithm: canonical form, digest and sum. Hashes of different forms cannot be compared.
-    pub const FORM: u32 = 1;
-
-    pub(crate) fn add(&mut self, digest: &Digest) {
+    pub(crate) fn add(&mut self, digest: &[u64]) {
         for (lane, other) in self.0.iter_mut().zip(digest) {
             *lane = lane.wrapping_add(*other);
         }
     }
 
-    pub(crate) fn remove(&mut self, digest: &Digest) {
+    pub(crate) fn remove(&mut self, digest: &[u64]) {
         for (lane, other) in self.0.iter_mut().zip(digest) {
             *lane = lane.wrapping_sub(*other);
         }
@@ -55,22 +63,100 @@ impl StateHash {
         }
         bytes
     }
-}
 
-impl StateHash {
     /// Reads the output of [`StateHash::to_bytes`]; `None` if the length differs.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let bytes: &[u8; 32] = bytes.try_into().ok()?;
-        let mut lanes = [0; 4];
-        for (lane, chunk) in lanes.iter_mut().zip(bytes.chunks_exact(8)) {
-            *lane = u64::from_le_bytes(chunk.try_into().expect("chunks of eight bytes"));
-        }
-        Some(Self(lanes))
+        Some(Self(lanes(bytes.try_into().ok()?)))
     }
 }
 
+/// The forms differ in length: [`HashForm::Xxh3`] is shown without its zeros.
 impl fmt::Display for StateHash {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|lane| write!(formatter, "{lane:016x}"))
+        let is_short = self.0[2..] == [0, 0] && *self != Self::default();
+        self.0[..if is_short { 2 } else { 4 }].iter().try_for_each(|lane| write!(formatter, "{lane:016x}"))
     }
+}
+
+impl Checksum {
+    /// The checksum of no bytes.
+    pub fn new(form: HashForm) -> Self {
+        Self(match form {
+            HashForm::Sha256 => Hasher::Sha256(Sha256::new()),
+            HashForm::Xxh3 => Hasher::Xxh3(Box::default()),
+        })
+    }
+
+    /// The form whose algorithm it uses.
+    pub fn form(&self) -> HashForm {
+        match self.0 {
+            Hasher::Sha256(_) => HashForm::Sha256,
+            Hasher::Xxh3(_) => HashForm::Xxh3,
+        }
+    }
+
+    /// Adds the next bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        match &mut self.0 {
+            Hasher::Sha256(hasher) => hasher.update(bytes),
+            Hasher::Xxh3(hasher) => hasher.write(bytes),
+        }
+    }
+
+    /// The checksum of the bytes so far. XXH3-128 is big-endian, and is followed by zeros.
+    pub fn value(&self) -> [u8; 32] {
+        match &self.0 {
+            Hasher::Sha256(hasher) => hasher.clone().finalize().into(),
+            Hasher::Xxh3(hasher) => {
+                let mut value = [0; 32];
+                value[..16].copy_from_slice(&hasher.finish_128().to_be_bytes());
+                value
+            }
+        }
+    }
+}
+
+/// The digest of a version whose content is `text`, in the form [`HashForm::Xxh3`]. It hashes the hash of the content and all other
+/// fields, with the length of each list and string.
+pub(crate) fn xxh3(object: &Object, text: &[u8], revision: Revision, created: Revision) -> [u64; 2] {
+    let Object { key, uid, version, sealing, labels, attributes, owners, metadata, revision_at, bytes: _ } =
+        object;
+    let mut all = Vec::with_capacity(1024);
+    all.extend_from_slice(&XxHash3_128::oneshot(text).to_le_bytes());
+    [revision, created].iter().for_each(|revision| all.extend_from_slice(&revision.0.to_le_bytes()));
+    let counts =
+        [sealing.iter().len(), labels.len(), attributes.len(), owners.len()].map(|count| count as u32);
+    for number in [metadata.start, metadata.end, *revision_at].iter().chain(&counts) {
+        all.extend_from_slice(&number.to_le_bytes());
+    }
+    let mut add = |text: &str| {
+        all.extend_from_slice(&(text.len() as u32).to_le_bytes());
+        all.extend_from_slice(text.as_bytes());
+    };
+    [&key.resource, &key.namespace, &key.name, uid, version].into_iter().for_each(|text| add(text));
+    sealing.iter().chain(owners).for_each(|text| add(text));
+    for (name, value) in labels.iter().chain(attributes) {
+        add(name);
+        add(value);
+    }
+    let digest = XxHash3_128::oneshot(&all);
+    [digest as u64, (digest >> 64) as u64]
+}
+
+/// The digest in the form [`HashForm::Sha256`]. It hashes the length of the version's protobuf encoding without the object's bytes,
+/// that encoding, then the bytes.
+pub(crate) fn sha256(object: &Object, revision: Revision, created: Revision) -> [u64; 4] {
+    let mut header = Vec::with_capacity(512);
+    delimited(&mut header, |fields| fields.version(object, None, revision, created));
+    lanes(&Sha256::new().chain_update(&header).chain_update(object.bytes.read()).finalize().into())
+}
+
+/// Hashes a name for tables in memory. The seed may be the hash of another name.
+#[inline(never)]
+pub(crate) fn mix(seed: u64, name: &str) -> u64 {
+    XxHash3_64::oneshot_with_seed(seed, name.as_bytes())
+}
+
+fn lanes(bytes: &[u8; 32]) -> [u64; 4] {
+    std::array::from_fn(|lane| u64::from_le_bytes(bytes.as_chunks().0[lane]))
 }

@@ -16,27 +16,33 @@
 //!
 //! Upstream: `go.etcd.io/etcd/server/v3/storage/mvcc`.
 
+mod bases;
 pub mod decode;
+mod edits;
 pub mod encode;
 mod entry;
 pub mod feature;
 mod fields;
 mod hash;
 mod history;
+mod index;
 mod marks;
-mod order;
+mod object_bytes;
 mod precondition;
 pub mod records;
 mod state;
+mod table;
+mod tree;
 mod types;
 mod view;
 pub mod wire;
 
 pub use entry::{Change, ChangeKind, Entry, Outcome, REFUSED_BY_FENCE, REFUSED_BY_LEVEL};
 pub use feature::{FEATURE_LEVEL_MAX, Feature};
-pub use hash::StateHash;
+pub use hash::{Checksum, HashForm, StateHash};
 pub use history::{Compacted, History};
-pub use order::is_indexed;
+pub use index::is_indexed;
+pub use object_bytes::ObjectBytes;
 pub use state::{Applied, Command, ProposalId, State};
 pub use types::{
     CommandBody, Interest, Key, Object, Operation, Origin, Precondition, Revision, Term, Transaction,

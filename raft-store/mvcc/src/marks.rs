@@ -2,7 +2,8 @@
 //! the filter lets each pass over the changes of the others without reading their objects.
 
 use crate::entry::Change;
-use crate::order::{hash, is_indexed};
+use crate::hash::mix;
+use crate::index::is_indexed;
 use crate::types::Interest;
 
 /// A change that concerns an interest has all of its marks.
@@ -37,7 +38,7 @@ impl Marks {
 }
 
 fn bits(text: &str) -> u64 {
-    let hash = hash(text).wrapping_mul(0x9e37_79b1);
+    let hash = mix(0, text);
     [26, 20, 14].into_iter().fold(0, |bits, shift| bits | (1 << ((hash >> shift) & 63)))
 }
 

@@ -50,7 +50,7 @@ fn holds(view: &View, history: &History, precondition: &Precondition) -> bool {
         Precondition::Attribute { key, name, value } => {
             view.entry(key).is_some_and(|entry| entry.object.attribute(name) == Some(value))
         }
-        Precondition::NamespaceEmpty { namespace } => view.resources_in(namespace).next().is_none(),
+        Precondition::NamespaceEmpty { namespace } => view.bytes_in(namespace) == 0,
         Precondition::RangeEmpty { resource, namespace } => view.count(resource, namespace.as_deref()) == 0,
         Precondition::Unchanged { range, since } => unchanged(history, range, *since),
     }
@@ -68,6 +68,9 @@ fn unchanged(history: &History, range: &Interest, since: Revision) -> bool {
 
 /// The first operation that deletes an object which does not exist at that point of the transaction.
 fn absent_deletion(view: &View, operations: &[Operation]) -> Option<usize> {
+    if operations.iter().all(|operation| matches!(operation, Operation::Put(_))) {
+        return None;
+    }
     let mut written: BTreeMap<&Key, bool> = BTreeMap::new();
     operations.iter().position(|operation| {
         let key = operation.key();

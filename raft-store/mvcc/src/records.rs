@@ -2,84 +2,231 @@
 //!
 //! The objects come first, then the history. A version that the history shares with the state or with an earlier change
 //! is referred to by its revision instead of being repeated, so that it is also shared after a restart.
+//!
+//! From [`Feature::CompactState`] on, a version may be an edit of an earlier record. The bases are chosen anew: one in memory may be
+//! the content of a deleted object, which must not get into a backup, and equal states get equal records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
+use prost::Message as _;
 use proto::store as wire;
 
+use crate::bases::Bases;
+use crate::decode::{self, Transactions};
+use crate::edits::{self, TEXT_BYTES_MAX};
 use crate::entry::{Change, ChangeKind, Entry};
-use crate::hash::StateHash;
+use crate::feature::Feature;
+use crate::fields::Fields;
+use crate::hash::{HashForm, StateHash};
+use crate::object_bytes::{Base, Layout, ObjectBytes};
 use crate::state::State;
-use crate::types::{Key, Revision};
-use crate::wire::{Malformed, entry, kind, origin, read_entry, read_kind, read_origin};
+use crate::types::{Key, Object, Revision};
+use crate::wire::{Malformed, kind, read_kind, read_object, read_origin};
 
-/// The objects of a state, in key order.
-pub fn entries(state: &State) -> impl Iterator<Item = wire::Entry> {
-    state.view().entries().map(|stored| entry(stored))
-}
+/// A record may refer to this many of the last bases. It is part of the format, and bounds the memory of a verification to 64 MiB.
+const WINDOW: usize = 1024;
 
-/// The history of a state, oldest first.
-pub fn changes(state: &State) -> impl Iterator<Item = wire::Change> {
+const UNDECODABLE: Malformed = Malformed { what: "a record cannot be decoded" };
+
+/// Passes an encoded `Entry` for each object to `emit`, in key order, and then a `Change` for each change, oldest first.
+pub fn write<E>(state: &State, mut emit: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+    let (mut writer, mut record) = (Writer::default(), Vec::new());
+    writer.shares = state.has(Feature::CompactState);
+    for entry in state.view().entries() {
+        record.clear();
+        writer.entry(&mut Fields::after(&mut record), entry);
+        emit(&record)?;
+    }
     let mut known: BTreeSet<Revision> = state.view().entries().map(|entry| entry.revision).collect();
-    let mut once = move |stored: &Arc<Entry>| known.insert(stored.revision).then(|| entry(stored));
-    state.history().iter().map(move |change| wire::Change {
-        revision: change.revision.0,
-        visible: change.visible.0,
-        kind: kind(change.kind).into(),
-        entry_revision: change.entry.revision.0,
-        previous_revision: change.previous.as_ref().map_or(0, |previous| previous.revision.0),
-        previous: change.previous.as_ref().and_then(&mut once),
-        entry: once(&change.entry),
-        origin: change.origin.as_deref().map(origin),
-    })
+    for change in state.history().iter() {
+        record.clear();
+        let mut fields = Fields::after(&mut record);
+        fields.number(1, change.revision.0);
+        fields.number(2, change.visible.0);
+        fields.number(3, kind(change.kind) as u64);
+        fields.number(4, change.entry.revision.0);
+        fields.number(5, change.previous.as_ref().map_or(0, |previous| previous.revision.0));
+        // A deletion has one version twice, and writes it as the previous one.
+        let previous = change.previous.as_ref().filter(|previous| known.insert(previous.revision));
+        let entry = known.insert(change.entry.revision).then_some(&change.entry);
+        for (field, version) in [(6, entry), (7, previous)] {
+            version.iter().for_each(|version| fields.message(field, |fields| writer.entry(fields, version)));
+        }
+        change.origin.iter().for_each(|origin| fields.origin(8, origin));
+        emit(&record)?;
+    }
+    Ok(())
 }
 
-/// Computes the state hash of objects one by one, without keeping them.
+#[derive(Default)]
+struct Writer {
+    shares: bool,
+    bases: Bases,
+    /// The last bases. Nothing else keeps them alive, so no other one is chosen.
+    window: VecDeque<Arc<Base>>,
+}
+
+impl Writer {
+    fn entry(&mut self, fields: &mut Fields<'_>, Entry { object, revision, created, .. }: &Entry) {
+        let shared = self.shares.then(|| self.bases.share(object, &object.bytes.read(), None));
+        match shared.map(|bytes| bytes.0) {
+            Some(Layout::Edited { base, script, .. }) => {
+                let last = self.window.back().expect("the base is in the window");
+                fields.version(object, None, *revision, *created);
+                fields.number(5, last.number - base.number + 1);
+                fields.bytes(6, &script);
+            }
+            Some(Layout::Base(base)) => {
+                fields.version(object, Some(&base.bytes.clone().into()), *revision, *created);
+                fields.number(7, 1);
+                keep(&mut self.window, base);
+            }
+            Some(Layout::Plain(_)) | None => fields.version(object, Some(&object.bytes), *revision, *created),
+        }
+    }
+}
+
+fn keep(window: &mut VecDeque<Arc<Base>>, base: Arc<Base>) {
+    if window.len() == WINDOW {
+        window.pop_front();
+    }
+    window.push_back(base);
+}
+
+/// Reads the versions of one snapshot, in their order.
 #[derive(Debug, Default)]
-pub struct StateHasher(StateHash);
+struct Reader {
+    strings: Transactions,
+    window: VecDeque<Arc<Base>>,
+    /// The buffer for the content of an edited version.
+    text: Vec<u8>,
+}
+
+impl Reader {
+    /// With `bases`, a version that is neither an edit nor a base in the snapshot may become one in memory.
+    fn entry(&mut self, record: &Bytes, bases: Option<&mut Bases>) -> Result<Entry, Malformed> {
+        let (mut object, message) = self.decode(record)?;
+        let (revision, created) = (Revision(message.revision), Revision(message.created));
+        if let Some(distance) = message.base_distance.checked_sub(1) {
+            let base = self.window.iter().nth_back(distance as usize);
+            let base = base.ok_or(Malformed { what: "the base of an entry is missing" })?.clone();
+            let len = edits::text_len(&base.bytes, &message.edits)
+                .filter(|_| object.bytes.is_empty() && !message.is_base);
+            let len = len.ok_or(Malformed { what: "the edits of an entry do not fit its base" })?;
+            object.bytes = ObjectBytes(Layout::Edited { base, script: message.edits[..].into(), len });
+            self.text.clear();
+            object.bytes.append_to(0..len.into(), &mut self.text);
+            return Ok(Entry::with_text(object, &self.text, revision, created));
+        }
+        let text = object.bytes.to_bytes();
+        if !message.edits.is_empty() || (message.is_base && text.len() > TEXT_BYTES_MAX) {
+            return Err(Malformed { what: "the fields of an entry contradict each other" });
+        }
+        if message.is_base {
+            let base = Arc::new(Base { bytes: text.clone(), number: 0 });
+            object.bytes = ObjectBytes(Layout::Base(base.clone()));
+            keep(&mut self.window, base);
+        } else if let Some(bases) = bases {
+            object.bytes = bases.share(&object, &text, None);
+        }
+        Ok(Entry::with_text(object, &text, revision, created))
+    }
+
+    /// The object of an `Entry`, and its other fields.
+    fn decode(&mut self, record: &Bytes) -> Result<(Object, wire::Entry), Malformed> {
+        self.strings.begin();
+        let usual = decode::Fields::of(record, |fields| {
+            let object = self.strings.object(record, fields.element(1)?)?;
+            let (revision, created) = (fields.number(2).unwrap_or(0), fields.number(3).unwrap_or(0));
+            let (base_distance, edits) = (fields.small(5)?, record.slice_ref(fields.bytes(6)));
+            let is_base = fields.small(7)? != 0;
+            Some((object, wire::Entry { object: None, revision, created, base_distance, edits, is_base }))
+        });
+        if let Some(usual) = usual {
+            return Ok(usual);
+        }
+        let mut message = wire::Entry::decode(record.clone()).map_err(|_| UNDECODABLE)?;
+        Ok((
+            read_object(message.object.take().ok_or(Malformed { what: "an entry has no object" })?)?,
+            message,
+        ))
+    }
+}
+
+/// Checks records one by one and computes the state hash, without keeping them.
+#[derive(Debug)]
+pub struct StateHasher {
+    form: HashForm,
+    reader: Reader,
+    hash: StateHash,
+}
 
 impl StateHasher {
+    /// Begins with no object.
+    pub fn new(form: HashForm) -> Self {
+        Self { form, reader: Reader::default(), hash: StateHash::default() }
+    }
+
     /// Adds an object.
-    pub fn add(&mut self, message: wire::Entry) -> Result<(), Malformed> {
-        self.0.add(read_entry(message)?.digest());
+    pub fn entry(&mut self, record: &Bytes) -> Result<(), Malformed> {
+        self.hash.add(self.reader.entry(record, None)?.digest(self.form));
         Ok(())
+    }
+
+    /// Checks the versions of a change, and returns its revision.
+    pub fn change(&mut self, record: Bytes) -> Result<Revision, Malformed> {
+        let message = wire::Change::decode(record).map_err(|_| UNDECODABLE)?;
+        for version in message.entry.iter().chain(&message.previous) {
+            self.reader.entry(version, None)?;
+        }
+        Ok(Revision(message.revision))
     }
 
     /// The hash of a state that contains exactly the added objects.
     pub fn hash(&self) -> StateHash {
-        self.0
+        self.hash
     }
 }
 
 /// Rebuilds a state from its records, which must be passed in the order in which they were written.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Restorer {
+    feature_level: u32,
+    reader: Reader,
+    bases: Bases,
     entries: Vec<Arc<Entry>>,
     changes: Vec<Arc<Change>>,
     known: BTreeMap<Revision, Arc<Entry>>,
 }
 
 impl Restorer {
+    /// Begins a state of a feature level.
+    pub fn new(feature_level: u32) -> Self {
+        let (reader, bases, known) = Default::default();
+        Self { feature_level, reader, bases, entries: Vec::new(), changes: Vec::new(), known }
+    }
+
     /// Adds an object.
-    pub fn entry(&mut self, message: wire::Entry) -> Result<(), Malformed> {
-        let entry = self.learn(message)?;
+    pub fn entry(&mut self, record: &Bytes) -> Result<(), Malformed> {
+        let entry = self.learn(record)?;
+        // The state needs it at the end. Here it is computed while another thread can read the file.
+        entry.digest(HashForm::at(self.feature_level));
         self.entries.push(entry);
         Ok(())
     }
 
     /// Adds a change, which must follow the previous one.
-    pub fn change(&mut self, message: wire::Change) -> Result<(), Malformed> {
+    pub fn change(&mut self, record: Bytes) -> Result<(), Malformed> {
+        let message = wire::Change::decode(record).map_err(|_| UNDECODABLE)?;
         let revision = Revision(message.revision);
         if self.changes.last().is_some_and(|last| last.revision.next() != revision) {
             return Err(Malformed { what: "the history has a gap" });
         }
         let kind = read_kind(message.kind())?;
-        if let Some(previous) = message.previous {
-            self.learn(previous)?;
-        }
-        if let Some(entry) = message.entry {
-            self.learn(entry)?;
+        for version in message.entry.iter().chain(&message.previous) {
+            self.learn(version)?;
         }
         let previous = match message.previous_revision {
             0 => None,
@@ -118,7 +265,7 @@ impl Restorer {
         if !self.leads_to_the_state(compacted) {
             return Err(Malformed { what: "the history does not lead to the state" });
         }
-        Ok(State::restored(revision, compacted, self.entries, self.changes))
+        Ok(State::restored(self.feature_level, revision, compacted, self.entries, self.changes))
     }
 
     /// Simulates undoing the history, newest first. Each change must have left the version that the next change of the
@@ -144,10 +291,8 @@ impl Restorer {
         is_undone && now.values().all(|revision| *revision <= compacted)
     }
 
-    fn learn(&mut self, message: wire::Entry) -> Result<Arc<Entry>, Malformed> {
-        let mut entry = read_entry(message)?;
-        self.entries.last().inspect(|last| entry.object.share(&last.object));
-        let entry = Arc::new(entry);
+    fn learn(&mut self, record: &Bytes) -> Result<Arc<Entry>, Malformed> {
+        let entry = Arc::new(self.reader.entry(record, Some(&mut self.bases))?);
         self.known.insert(entry.revision, entry.clone());
         Ok(entry)
     }

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use crate::bases::Bases;
 use crate::entry::{Change, ChangeKind, Entry, Outcome, REFUSED_BY_LEVEL};
 use crate::feature::{self, Feature};
-use crate::hash::StateHash;
+use crate::hash::{HashForm, StateHash};
 use crate::history::{Compacted, History};
 use crate::precondition;
-use crate::types::{CommandBody, Object, Operation, Revision, Term, Transaction};
+use crate::types::{CommandBody, Operation, Revision, Term, Transaction};
 use crate::view::View;
 
 /// Identifies a proposal, so that the member that proposed it finds the outcome when it applies the command.
@@ -42,38 +43,56 @@ pub struct Applied {
 }
 
 /// Objects, history and indexes. A clone is a frozen copy that costs a few reference counts.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct State {
     view: View,
     history: History,
     feature_level: u32,
+    bases: Bases,
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self::restored(0, Revision::ZERO, Revision::ZERO, [], [])
+    }
 }
 
 impl State {
     /// Rebuilds a state from the records of a snapshot. The indexes are not among the records: they are computed from
     /// the objects.
     pub fn restored(
+        feature_level: u32,
         revision: Revision,
         compacted: Revision,
         entries: impl IntoIterator<Item = Arc<Entry>>,
         changes: impl IntoIterator<Item = Arc<Change>>,
     ) -> Self {
-        let view = View::restored(revision, entries);
+        let view = View::restored(revision, Vec::from_iter(entries));
         let history = History::restored(compacted, changes);
-        Self { view, history, feature_level: 0 }
+        Self { view, history, feature_level, bases: Bases::default() }.hashed_in(HashForm::at(feature_level))
     }
 
     /// A private state with the objects of a view and no history, whose next change follows `revision`. Transactions can be
     /// tried on it.
     pub fn branch(mut view: View, revision: Revision) -> Self {
         view.advance(revision);
-        Self { view, history: History::restored(revision, []), feature_level: 0 }
+        Self { view, history: History::restored(revision, []), feature_level: 0, bases: Bases::default() }
     }
 
-    /// The same state at the feature level that a snapshot names.
+    /// The same objects without history, at a revision that is not below this one.
     #[must_use]
-    pub fn at_feature_level(self, feature_level: u32) -> Self {
-        Self { feature_level, ..self }
+    pub fn advanced(&self, revision: Revision) -> Self {
+        Self {
+            feature_level: self.feature_level,
+            ..Self::branch(self.view.clone(), revision.max(self.revision()))
+        }
+    }
+
+    /// The same state with a hash of another form than its feature level has, or of that form again.
+    #[must_use]
+    pub fn hashed_in(mut self, form: HashForm) -> Self {
+        self.view.hash_in(form);
+        self
     }
 
     /// The state at its newest revision.
@@ -163,21 +182,24 @@ impl State {
         Applied { outcome: Outcome::Applied { first, last, entries }, changes }
     }
 
-    fn change(&self, operation: &Operation, revision: Revision, visible: Revision) -> Change {
-        let previous = self.view.get(operation.key());
+    fn change(&mut self, operation: &Operation, revision: Revision, visible: Revision) -> Change {
+        let nearest = self.view.search(operation.key());
+        let previous = nearest.and_then(Result::ok).cloned();
         debug_assert!(
             previous.as_ref().is_none_or(|previous| previous.revision < revision),
             "the revision of an object only grows"
         );
         match operation {
             Operation::Put(object) => {
-                let similar = previous
-                    .as_ref()
-                    .map(|previous| &previous.object)
-                    .or_else(|| self.view.neighbor(&object.key));
-                let mut object = object.clone();
-                similar.inspect(|similar| object.share(similar));
-                put(object, previous, revision, visible)
+                let text = object.bytes.read();
+                let bytes =
+                    self.bases.share(object, &text, previous.as_ref().map(|previous| &previous.object));
+                let similar = nearest.map_or(object, |(Ok(entry) | Err(entry))| &entry.object);
+                let kind = if previous.is_some() { ChangeKind::Updated } else { ChangeKind::Created };
+                let created = previous.as_ref().map_or(revision, |previous| previous.created);
+                let entry =
+                    Arc::new(Entry::with_text(object.sharing(similar, bytes), &text, revision, created));
+                Change { revision, visible, kind, entry, previous, origin: None }
             }
             Operation::Delete(_) => {
                 let entry = previous.expect("the preconditions found the object to delete");
@@ -194,6 +216,7 @@ impl State {
 
     fn raise_feature_level(&mut self, level: u32) -> Applied {
         self.feature_level = self.feature_level.max(level);
+        self.view.hash_in(HashForm::at(self.feature_level));
         self.applied_without_changes()
     }
 
@@ -205,11 +228,4 @@ impl State {
 
 fn refused(precondition: usize, current: Option<Arc<Entry>>) -> Applied {
     Applied { outcome: Outcome::Refused { precondition, current }, changes: Vec::new() }
-}
-
-fn put(object: Object, previous: Option<Arc<Entry>>, revision: Revision, visible: Revision) -> Change {
-    let kind = if previous.is_some() { ChangeKind::Updated } else { ChangeKind::Created };
-    let created = previous.as_ref().map_or(revision, |previous| previous.created);
-    let entry = Arc::new(Entry::new(object, revision, created));
-    Change { revision, visible, kind, entry, previous, origin: None }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use crate::object_bytes::ObjectBytes;
 
 /// A position in the store's history. Each change of an object has its own revision, which becomes the object's
 /// resourceVersion.
@@ -88,7 +88,7 @@ pub struct Object {
     /// Offset at which `"resourceVersion":"N",` is inserted on output: just after the `{` of the metadata.
     pub revision_at: u32,
     /// The content: JSON without metadata.resourceVersion, possibly encrypted.
-    pub bytes: Bytes,
+    pub bytes: ObjectBytes,
 }
 
 impl Object {
@@ -103,35 +103,48 @@ impl Object {
         Some(&self.labels[position].1)
     }
 
-    /// Uses the strings of an earlier version or of a similar object where they are equal, so that the memory has them once.
-    pub(crate) fn share(&mut self, other: &Self) {
-        fn share((own, other): (&mut Arc<str>, &Arc<str>)) {
-            if !Arc::ptr_eq(own, other) && own == other {
-                own.clone_from(other);
-            }
+    /// A copy with other bytes. It uses the strings of an earlier version or of a similar object where they are equal, so that the
+    /// memory has them once.
+    pub(crate) fn sharing(&self, other: &Self, bytes: ObjectBytes) -> Self {
+        type Pair = (Arc<str>, Arc<str>);
+        fn text(own: &Arc<str>, other: &Arc<str>) -> Arc<str> {
+            if is_same(own, other) { other.clone() } else { own.clone() }
         }
-        let Key { resource, namespace, name } = &mut self.key;
-        let theirs = [&other.key.resource, &other.key.namespace, &other.key.name, &other.uid, &other.version];
-        [resource, namespace, name, &mut self.uid, &mut self.version].into_iter().zip(theirs).for_each(share);
-        self.sealing
-            .iter_mut()
-            .zip(&other.sealing)
-            .chain(self.owners.iter_mut().zip(&other.owners))
-            .for_each(share);
-        for (own, theirs) in
-            self.labels.iter_mut().zip(&other.labels).chain(self.attributes.iter_mut().zip(&other.attributes))
-        {
-            [(&mut own.0, &theirs.0), (&mut own.1, &theirs.1)].into_iter().for_each(share);
+        fn list<T>(own: &[T], other: &[T], share: impl Fn(&T, &T) -> T) -> Vec<T> {
+            own.iter().enumerate().map(|(at, own)| share(own, other.get(at).unwrap_or(own))).collect()
+        }
+        let pair = |own: &Pair, other: &Pair| (text(&own.0, &other.0), text(&own.1, &other.1));
+        Self {
+            key: Key {
+                resource: text(&self.key.resource, &other.key.resource),
+                namespace: text(&self.key.namespace, &other.key.namespace),
+                name: text(&self.key.name, &other.key.name),
+            },
+            uid: text(&self.uid, &other.uid),
+            version: text(&self.version, &other.version),
+            sealing: self.sealing.as_ref().map(|own| text(own, other.sealing.as_ref().unwrap_or(own))),
+            labels: list(&self.labels, &other.labels, pair),
+            attributes: list(&self.attributes, &other.attributes, pair),
+            owners: list(&self.owners, &other.owners, text),
+            metadata: self.metadata.clone(),
+            revision_at: self.revision_at,
+            bytes,
         }
     }
 
-    /// The memory that this object is counted with, in bytes: its content and the overhead of one entry.
+    /// The memory that this object is counted with, in bytes: its whole content, even if it shares a part, and the
+    /// overhead of one entry.
     pub fn cost(&self) -> usize {
         /// Keys, pointers and tree nodes of one entry: measured at about 171 bytes, rounded up.
         const OVERHEAD: usize = 256;
         let pairs = self.labels.iter().chain(&self.attributes);
         self.bytes.len() + pairs.map(|(name, value)| name.len() + value.len()).sum::<usize>() + OVERHEAD
     }
+}
+
+/// As `==`, but it does not read strings that are shared.
+pub(crate) fn is_same(one: &Arc<str>, other: &Arc<str>) -> bool {
+    Arc::ptr_eq(one, other) || one == other
 }
 
 /// Who proposed a transaction, and when. It is only reported: a member may lack it if an older version passed the command on.

@@ -3,44 +3,39 @@
 //! A view consists of a few persistent trees. Cloning it increments a few reference counts, so a reader keeps the view
 //! it started with while further commands are applied. Only `apply` and [`View::rewound`] modify a view.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
-
 use crate::entry::{Change, ChangeKind, Entry};
-use crate::hash::StateHash;
+use crate::hash::{HashForm, StateHash};
 use crate::history::{Compacted, History};
-use crate::order::{
-    AttributePosting, AttributeQuery, NamespacedName, OwnerPosting, OwnerQuery, TableRow, is_indexed,
-};
-use crate::types::{Key, Object, Revision};
+use crate::index::{Index, attribute_hash, is_indexed, owner_hash};
+use crate::table::{Table, compare};
+use crate::tree::Tree;
+use crate::types::{Key, Revision};
 
 /// The state at one revision. Cheap to clone; a clone never changes.
-///
-/// The trees contain only pointers to entries, in different orders. A key or an index value is stored once, in the
-/// object itself.
 #[derive(Debug, Clone, Default)]
 pub struct View {
     revision: Revision,
-    /// The objects of each resource, in (namespace, name) order; resources without objects are absent.
-    tables: OrdMap<Arc<str>, OrdSet<TableRow>>,
-    /// The number of objects by (namespace, resource); pairs without objects are absent.
-    counts: OrdMap<(Arc<str>, Arc<str>), usize>,
-    /// One element for each indexed attribute of each object.
-    attributes: OrdSet<AttributePosting>,
-    /// One element for each owner of each object.
-    owners: OrdSet<OwnerPosting>,
-    /// The number of encrypted objects by the id of their key; keys without objects are absent.
-    sealings: OrdMap<Arc<str>, usize>,
-    /// The cost of the objects by resource, and of all; resources without objects are absent.
-    sizes: OrdMap<Arc<str>, usize>,
+    /// Resources without objects are absent.
+    tables: Tree<Table>,
+    index: Index,
+    /// The number of encrypted objects by the id of their key.
+    sealings: Totals,
+    /// The cost of all objects, and of those of each namespace.
     bytes: usize,
-    /// The cost of the objects by namespace; namespaces without objects are absent.
-    namespace_sizes: OrdMap<Arc<str>, usize>,
-    hash: StateHash,
+    namespace_sizes: Totals,
+    /// It is kept at every feature level, so that raising the level reads no object.
+    xxh3: StateHash,
+    /// Present while the hash has this form.
+    sha256: Option<StateHash>,
 }
+
+/// Numbers by name. Zeros are absent.
+#[derive(Debug, Clone, Default)]
+struct Totals(Tree<(Arc<str>, usize)>);
 
 impl View {
     /// The revision of this view.
@@ -50,7 +45,12 @@ impl View {
 
     /// The order-independent hash of every object in the view.
     pub fn hash(&self) -> StateHash {
-        self.hash
+        self.sha256.unwrap_or(self.xxh3)
+    }
+
+    /// The hash in each form in which it is known without reading the objects.
+    pub fn hashes(&self) -> impl Iterator<Item = StateHash> + use<> {
+        self.sha256.into_iter().chain([self.xxh3])
     }
 
     /// The object under a key.
@@ -65,49 +65,24 @@ impl View {
 
     /// As [`View::entry`], without the need to construct a [`Key`].
     pub fn find(&self, resource: &str, namespace: &str, name: &str) -> Option<&Arc<Entry>> {
-        self.tables.get(resource)?.get(&NamespacedName { namespace, name }).map(|stored| &stored.0)
+        self.table(resource)?.search(namespace, name)?.ok()
     }
 
     /// The objects of a resource, in one namespace or in all, in (namespace, name) order. With `after`, the list starts
-    /// behind that (namespace, name). The end is looked up once, so the iteration compares no keys.
+    /// behind that (namespace, name). The iteration compares no keys.
     pub fn list<'a>(
         &'a self,
         resource: &str,
         namespace: Option<&str>,
         after: Option<(&str, &str)>,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let next = namespace.map(|namespace| format!("{namespace}\0"));
-        let end = next.as_deref().map(|namespace| NamespacedName { namespace, name: "" });
-        let start = start_of(namespace, after);
-        // Nothing follows a position behind the end of the namespace.
-        let is_empty = matches!((start, end), (Bound::Excluded(start), Some(end)) if start >= end);
-        let bounds = (start, end.map_or(Bound::Unbounded, Bound::Excluded));
-        let table = self.tables.get(resource).filter(|_| !is_empty);
-        table.map(|table| table.range(bounds)).into_iter().flatten().map(|stored| &stored.0)
+        self.table(resource).map(|table| table.list(namespace, after)).into_iter().flatten()
     }
 
     /// The number of objects of a resource, in one namespace or in all.
     pub fn count(&self, resource: &str, namespace: Option<&str>) -> usize {
-        match namespace {
-            None => self.tables.get(resource).map_or(0, OrdSet::len),
-            Some(namespace) => {
-                let pair = (namespace.into(), resource.into());
-                self.counts.get(&pair).copied().unwrap_or(0)
-            }
-        }
-    }
-
-    /// The resources that have objects in a namespace, with the number of these objects.
-    pub fn resources_in<'a>(
-        &'a self,
-        namespace: &str,
-    ) -> impl Iterator<Item = (&'a Arc<str>, usize)> + use<'a> {
-        let namespace: Arc<str> = namespace.into();
-        let start: (Arc<str>, Arc<str>) = (namespace.clone(), "".into());
-        self.counts
-            .range(start..)
-            .take_while(move |((here, _), _)| *here == namespace)
-            .map(|((_, resource), count)| (resource, *count))
+        self.table(resource)
+            .map_or(0, |table| namespace.map_or(table.len, |namespace| table.count(namespace)))
     }
 
     /// The objects of a resource whose attribute has a value, in (namespace, name) order. Unless [`is_indexed`] holds, all
@@ -118,29 +93,46 @@ impl View {
         name: &str,
         value: &str,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let query = AttributeQuery { resource, name, value };
-        let mut postings = self.attributes.range((Bound::Included(query), Bound::Unbounded));
-        let first = postings.next().filter(|first| first.is(&query));
-        let rest = postings.take_while(move |posting| first.is_some_and(|first| posting.same_group(first)));
-        let scanned = (!is_indexed(resource, name, value)).then(|| {
+        self.by_attribute_in(resource, None, name, value)
+    }
+
+    /// As [`View::by_attribute`], in one namespace or in all.
+    pub fn by_attribute_in<'a>(
+        &'a self,
+        resource: &str,
+        namespace: Option<&str>,
+        name: &str,
+        value: &str,
+    ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
+        let found = self.table(resource).map(|table| {
+            let listed = (!is_indexed(resource, name, value)).then(|| table.list(namespace, None));
+            let indexed = listed.is_none().then(|| {
+                let start = (resource, namespace.unwrap_or_default());
+                let is_before = |key: &Key| (&*key.resource, &*key.namespace) < start;
+                let only: Option<Box<str>> = namespace.map(Box::from);
+                let keys = self.index.keys(attribute_hash(resource, name, value), &is_before);
+                let keys = keys.take_while(move |key| {
+                    *key.resource == *table.resource
+                        && only.as_ref().is_none_or(|only| **only == *key.namespace)
+                });
+                keys.filter_map(|key| table.search(&key.namespace, &key.name)?.ok())
+            });
             let wanted: (Arc<str>, Arc<str>) = (name.into(), value.into());
-            self.list(resource, None, None).filter(move |entry| entry.object.attributes.contains(&wanted))
+            let candidates = listed.into_iter().flatten().chain(indexed.into_iter().flatten());
+            candidates.filter(move |entry| entry.object.attributes.contains(&wanted))
         });
-        first.into_iter().chain(rest).map(AttributePosting::entry).chain(scanned.into_iter().flatten())
+        found.into_iter().flatten()
     }
 
     /// The objects of any resource that have an owner with this uid, in key order.
     pub fn by_owner<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let query = OwnerQuery { uid };
-        let mut postings = self.owners.range((Bound::Included(query), Bound::Unbounded));
-        let first = postings.next().filter(|first| first.is(&query));
-        let rest = postings.take_while(move |posting| first.is_some_and(|first| posting.same_group(first)));
-        first.into_iter().chain(rest).map(OwnerPosting::entry)
+        let (keys, uid) = (self.index.keys(owner_hash(uid), &|_| false), Arc::<str>::from(uid));
+        keys.filter_map(|key| self.entry(key)).filter(move |entry| entry.object.owners.contains(&uid))
     }
 
     /// The resources that have objects.
     pub fn resources(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.tables.keys()
+        self.tables.iter().map(|table| &table.resource)
     }
 
     /// The memory that all objects are counted with, see [`crate::Object::cost`].
@@ -150,27 +142,27 @@ impl View {
 
     /// The memory that the objects of a resource are counted with.
     pub fn bytes_of(&self, resource: &str) -> usize {
-        self.sizes.get(resource).copied().unwrap_or(0)
+        self.table(resource).map_or(0, |table| table.bytes)
     }
 
     /// The memory that the objects of a namespace are counted with. The empty name stands for those without a namespace.
     pub fn bytes_in(&self, namespace: &str) -> usize {
-        self.namespace_sizes.get(namespace).copied().unwrap_or(0)
+        self.namespace_sizes.0.get(|own| compare(&own.0, namespace)).map_or(0, |own| own.1)
     }
 
     /// The keys that encrypt objects, with the number of these objects.
     pub fn sealings(&self) -> impl Iterator<Item = (&Arc<str>, usize)> {
-        self.sealings.iter().map(|(id, count)| (id, *count))
+        self.sealings.0.iter().map(|(id, count)| (id, *count))
     }
 
     /// Every object, in key order.
     pub fn entries(&self) -> impl Iterator<Item = &Arc<Entry>> {
-        self.tables.values().flatten().map(|stored| &stored.0)
+        self.tables.iter().flat_map(|table| table.list(None, None))
     }
 
     /// The number of objects.
     pub fn len(&self) -> usize {
-        self.tables.values().map(OrdSet::len).sum()
+        self.tables.iter().map(|table| table.len).sum()
     }
 
     /// Whether there is no object.
@@ -201,20 +193,37 @@ impl View {
         view
     }
 
-    /// A view that contains exactly these objects. Used to restore a snapshot.
-    pub(crate) fn restored(revision: Revision, entries: impl IntoIterator<Item = Arc<Entry>>) -> Self {
-        let mut view = Self { revision, ..Self::default() };
-        for entry in entries {
-            view.replace(None, Some(&entry));
+    /// A view that contains exactly these objects, which have distinct keys. Its hash has the form [`HashForm::Xxh3`].
+    pub(crate) fn restored(revision: Revision, mut entries: Vec<Arc<Entry>>) -> Self {
+        let is_ascending =
+            |entries: &[Arc<Entry>]| entries.is_sorted_by(|one, next| one.object.key < next.object.key);
+        if !is_ascending(&entries) {
+            entries.sort_by(|one, other| one.object.key.cmp(&other.object.key));
+            assert!(is_ascending(&entries), "no two objects have the same key");
         }
+        let tables = entries.chunk_by(|one, next| one.object.key.resource == next.object.key.resource);
+        let tables = tables.map(|entries| Table::of(entries[0].object.key.resource.clone(), entries));
+        let (tables, index) =
+            (Tree::from_sorted(tables.collect()), Index::of(entries.iter().map(|entry| &entry.object)));
+        let mut view = Self { revision, tables, index, ..Self::default() };
+        entries.iter().for_each(|entry| view.count_totals(None, Some(entry)));
         view
     }
 
-    /// An object of the same resource that is next to a key. It often comes from the same template.
-    pub(crate) fn neighbor(&self, key: &Key) -> Option<&Object> {
-        let (table, at) =
-            (self.tables.get(&key.resource)?, NamespacedName { namespace: &key.namespace, name: &key.name });
-        table.get_prev(&at).or_else(|| table.get_min()).map(|row| &row.0.object)
+    /// Changes the form of the hash. Only a change to [`HashForm::Sha256`] reads the objects.
+    pub(crate) fn hash_in(&mut self, form: HashForm) {
+        self.sha256 = (form == HashForm::Sha256).then(|| {
+            self.sha256.unwrap_or_else(|| {
+                let mut hash = StateHash::default();
+                self.entries().for_each(|entry| hash.add(entry.digest(form)));
+                hash
+            })
+        });
+    }
+
+    /// The object under a key, or else one of the same resource that is next to it. That often comes from the same template.
+    pub(crate) fn search(&self, key: &Key) -> Option<Result<&Arc<Entry>, &Arc<Entry>>> {
+        self.table(&key.resource)?.search(&key.namespace, &key.name)
     }
 
     /// Sets the revision at which all changes so far are visible.
@@ -237,130 +246,90 @@ impl View {
     fn replace(&mut self, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
         debug_assert!(
             before.is_none_or(|entry| self.is_stored_and_indexed(entry)),
-            "a version that is replaced is in its table and in all its indexes"
+            "a version that is replaced is in its table and in the index"
         );
-        self.count_bytes(before, after);
-        if let Some(entry) = before {
-            self.hash.remove(entry.digest());
-            self.count_sealing(entry, false);
-            if after.is_none() {
-                self.forget(entry);
+        let Some(key) = after.or(before).map(|entry| &entry.object.key) else { return };
+        let order = of_resource(&key.resource);
+        let table = match self.tables.get_mut(&order) {
+            Some(table) => table,
+            None => {
+                self.tables.insert(&order, Table::of(key.resource.clone(), &[]));
+                self.tables.get_mut(&order).expect("inserted above")
             }
-            self.unindex(entry, after);
+        };
+        match (before, after) {
+            (None, Some(entry)) => table.insert(entry),
+            (Some(_), Some(entry)) => table.update(entry),
+            (_, None) => table.remove(key),
+        }
+        table.bytes = table.bytes + cost(after) - cost(before);
+        if table.len == 0 {
+            self.tables.remove(&order);
+        }
+        self.index.replace(before.map(|entry| &entry.object), after.map(|entry| &entry.object));
+        self.count_totals(before, after);
+    }
+
+    fn count_totals(&mut self, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
+        self.bytes = self.bytes + cost(after) - cost(before);
+        if let Some(entry) = after.or(before) {
+            self.namespace_sizes.change(&entry.object.key.namespace, cost(after), cost(before));
         }
         if let Some(entry) = after {
-            self.hash.add(entry.digest());
-            self.count_sealing(entry, true);
-            self.store(entry, before.is_none());
-            self.index(entry);
+            self.xxh3.add(entry.digest(HashForm::Xxh3));
+            self.sha256.iter_mut().for_each(|hash| hash.add(entry.digest(HashForm::Sha256)));
+            entry.object.sealing.iter().for_each(|id| self.sealings.change(id, 1, 0));
         }
+        if let Some(entry) = before {
+            self.xxh3.remove(entry.digest(HashForm::Xxh3));
+            self.sha256.iter_mut().for_each(|hash| hash.remove(entry.digest(HashForm::Sha256)));
+            entry.object.sealing.iter().for_each(|id| self.sealings.change(id, 0, 1));
+        }
+    }
+
+    fn table(&self, resource: &str) -> Option<&Table> {
+        self.tables.get(of_resource(resource))
     }
 
     fn is_stored_and_indexed(&self, version: &Entry) -> bool {
-        self.entry(&version.object.key).is_some_and(|stored| {
-            stored.revision == version.revision
-                && AttributePosting::all(stored).all(|posting| self.attributes.contains(&posting))
-                && OwnerPosting::all(stored).all(|posting| self.owners.contains(&posting))
-        })
+        let stored = self.entry(&version.object.key);
+        stored
+            .is_some_and(|stored| stored.revision == version.revision && self.index.contains(&stored.object))
     }
 
-    /// Checks that the counts, the indexes and the hash keep nothing of objects that are gone.
+    /// Checks that the counts, the index and the hash keep nothing of objects that are gone.
     pub(crate) fn check_totals(&self) {
-        debug_assert_eq!(
-            self.sizes.len(),
-            self.tables.len(),
-            "exactly the resources with objects have a size"
-        );
-        debug_assert_eq!(self.counts.is_empty(), self.is_empty(), "exactly the stored objects are counted");
         debug_assert_eq!(self.bytes == 0, self.is_empty(), "every object has a cost");
         if self.is_empty() {
-            debug_assert!(self.namespace_sizes.is_empty(), "only namespaces with objects have a size");
-            debug_assert!(self.attributes.is_empty(), "the index of attributes has only stored objects");
-            debug_assert!(self.owners.is_empty(), "the index of owners has only stored objects");
-            debug_assert!(self.sealings.is_empty(), "only stored objects use an encryption key");
-            debug_assert_eq!(self.hash, StateHash::default(), "the hash covers only stored objects");
-        }
-    }
-
-    fn count_bytes(&mut self, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
-        let [freed, added] = [before, after].map(|entry| entry.map_or(0, |entry| entry.object.cost()));
-        let Some(entry) = before.or(after).filter(|_| freed != added) else { return };
-        let Key { resource, namespace, .. } = &entry.object.key;
-        self.bytes = self.bytes + added - freed;
-        for (sizes, name) in [(&mut self.sizes, resource), (&mut self.namespace_sizes, namespace)] {
-            match sizes.get(name).copied().unwrap_or(0) + added - freed {
-                0 => sizes.remove(name),
-                bytes => sizes.insert(name.clone(), bytes),
-            };
-        }
-    }
-
-    fn count_sealing(&mut self, entry: &Entry, new: bool) {
-        let Some(id) = &entry.object.sealing else { return };
-        let count = self.sealings.get(id).copied().unwrap_or(0);
-        match if new { count + 1 } else { count - 1 } {
-            0 => self.sealings.remove(id),
-            count => self.sealings.insert(id.clone(), count),
-        };
-    }
-
-    fn store(&mut self, entry: &Arc<Entry>, new: bool) {
-        let key = &entry.object.key;
-        let before = self.tables.entry(key.resource.clone()).or_default().insert(TableRow(entry.clone()));
-        assert_eq!(before.is_none(), new, "a change and the table agree on whether {key} exists");
-        if new {
-            *self.counts.entry((key.namespace.clone(), key.resource.clone())).or_insert(0) += 1;
-        }
-    }
-
-    fn forget(&mut self, entry: &Arc<Entry>) {
-        let key = &entry.object.key;
-        let table = self.tables.get_mut(&key.resource).expect("a stored object has a table");
-        table.remove(&NamespacedName { namespace: &key.namespace, name: &key.name });
-        if table.is_empty() {
-            self.tables.remove(&key.resource);
-        }
-        let pair = (key.namespace.clone(), key.resource.clone());
-        let count = self.counts.get_mut(&pair).expect("a stored object is counted");
-        *count -= 1;
-        if *count == 0 {
-            self.counts.remove(&pair);
-        }
-    }
-
-    /// Adds the object to the indexes. Elements of an earlier version at the same positions are replaced.
-    fn index(&mut self, entry: &Arc<Entry>) {
-        for posting in AttributePosting::all(entry) {
-            self.attributes.insert(posting);
-        }
-        for posting in OwnerPosting::all(entry) {
-            self.owners.insert(posting);
-        }
-    }
-
-    /// Removes from the indexes the elements that `after` will not replace.
-    fn unindex(&mut self, entry: &Arc<Entry>, after: Option<&Arc<Entry>>) {
-        for posting in AttributePosting::all(entry) {
-            if after.is_none_or(|after| !after.object.attributes.contains(posting.attribute())) {
-                self.attributes.remove(&posting);
-            }
-        }
-        for posting in OwnerPosting::all(entry) {
-            if after.is_none_or(|after| !after.object.owners.contains(posting.uid())) {
-                self.owners.remove(&posting);
-            }
+            debug_assert!(self.namespace_sizes.0.is_empty(), "only namespaces with objects have a size");
+            debug_assert!(self.index.is_empty(), "the index has only stored objects");
+            debug_assert!(self.sealings.0.is_empty(), "only stored objects use an encryption key");
+            debug_assert!(
+                self.hashes().all(|hash| hash == StateHash::default()),
+                "the hash covers only stored objects"
+            );
         }
     }
 }
 
-/// The start of a list: the beginning of its namespace, or the given position if that is further on.
-fn start_of<'a>(namespace: Option<&'a str>, after: Option<(&'a str, &'a str)>) -> Bound<NamespacedName<'a>> {
-    let first = namespace.map(|namespace| NamespacedName { namespace, name: "" });
-    let after = after.map(|(namespace, name)| NamespacedName { namespace, name });
-    match (first, after) {
-        (None, None) => Bound::Unbounded,
-        (Some(first), None) => Bound::Included(first),
-        (Some(first), Some(after)) if after < first => Bound::Included(first),
-        (_, Some(after)) => Bound::Excluded(after),
+impl Totals {
+    fn change(&mut self, name: &Arc<str>, added: usize, removed: usize) {
+        if added == removed {
+            return;
+        }
+        let order = |own: &(Arc<str>, usize)| compare(&own.0, name);
+        match self.0.get_mut(order) {
+            Some((_, total)) if *total + added == removed => self.0.remove(order),
+            Some((_, total)) => *total = *total + added - removed,
+            None => self.0.insert(order, (name.clone(), added - removed)),
+        }
     }
+}
+
+fn of_resource(resource: &str) -> impl Fn(&Table) -> Ordering {
+    move |own| compare(&own.resource, resource)
+}
+
+fn cost(entry: Option<&Arc<Entry>>) -> usize {
+    entry.map_or(0, |entry| entry.cost())
 }

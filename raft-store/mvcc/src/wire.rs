@@ -213,11 +213,11 @@ fn object(object: &Object) -> wire::Object {
         metadata_start: object.metadata.start,
         metadata_end: object.metadata.end,
         revision_at: object.revision_at,
-        bytes: object.bytes.clone(),
+        bytes: object.bytes.to_bytes(),
     }
 }
 
-fn read_object(message: wire::Object) -> Result<Object, Malformed> {
+pub(crate) fn read_object(message: wire::Object) -> Result<Object, Malformed> {
     Ok(Object {
         key: read_key(message.key)?,
         uid: message.uid.into(),
@@ -228,17 +228,21 @@ fn read_object(message: wire::Object) -> Result<Object, Malformed> {
         owners: message.owners.into_iter().map(Arc::from).collect(),
         metadata: message.metadata_start..message.metadata_end,
         revision_at: message.revision_at,
-        bytes: message.bytes,
+        bytes: message.bytes.into(),
     })
 }
 
 /// Converts a stored version to its message.
 pub fn entry(entry: &Entry) -> wire::Entry {
-    wire::Entry { object: Some(object(&entry.object)), revision: entry.revision.0, created: entry.created.0 }
+    let (revision, created) = (entry.revision.0, entry.created.0);
+    wire::Entry { object: Some(object(&entry.object)), revision, created, ..wire::Entry::default() }
 }
 
-/// Reads a stored version from its message.
+/// Reads a whole stored version from its message.
 pub fn read_entry(message: wire::Entry) -> Result<Entry, Malformed> {
+    if message.base_distance != 0 {
+        return Err(Malformed { what: "an entry outside of a snapshot is not whole" });
+    }
     let object = read_object(need(message.object, "an entry has no object")?)?;
     Ok(Entry::new(object, Revision(message.revision), Revision(message.created)))
 }

@@ -394,7 +394,7 @@ fn a_bridge_keeps_every_state_unless_the_files_are_ahead_of_the_log() {
         rig.restart();
         let next = Revision(1_000_000);
         Past::bridge(rig.dir.path().join("history"), last.clone(), next);
-        rig.machine.replace(State::restored(next, next, last.view().entries().cloned(), []));
+        rig.machine.replace(State::restored(0, next, next, last.view().entries().cloned(), []));
         rig.restart();
         rig.put("a", "new");
         assert_eq!(rig.check(), if is_ahead { 1 } else { 42 });

@@ -52,7 +52,7 @@ impl Frozen {
     /// A state without history at the highest feature level. No entry may be newer than `revision`.
     pub fn of(revision: Revision, entries: Vec<std::sync::Arc<mvcc::Entry>>) -> Self {
         assert!(entries.iter().all(|entry| entry.revision <= revision), "no entry is newer than its state");
-        Self(State::restored(revision, revision, entries, []).at_feature_level(mvcc::FEATURE_LEVEL_MAX))
+        Self(State::restored(mvcc::FEATURE_LEVEL_MAX, revision, revision, entries, []))
     }
 
     /// The objects.
@@ -125,10 +125,8 @@ impl Frozen {
     /// The state at a revision of the history.
     pub fn rewound(&self, revision: Revision) -> Option<Self> {
         let view = self.0.view_at(revision.min(self.0.revision())).ok()?;
-        Some(Self(
-            State::restored(view.revision(), view.revision(), view.entries().cloned(), [])
-                .at_feature_level(self.0.feature_level()),
-        ))
+        let (level, revision) = (self.0.feature_level(), view.revision());
+        Some(Self(State::restored(level, revision, revision, view.entries().cloned(), [])))
     }
 
     /// The hash of the state at a revision, if the history contains that state.
@@ -137,11 +135,19 @@ impl Frozen {
         (view.revision() == revision).then(|| view.hash())
     }
 
+    /// Whether the history shows that the state at a revision had another hash than this printed one. A hash from before the
+    /// feature level was raised may have a form that is no longer known, and then shows nothing.
+    pub fn contradicts(&self, revision: Revision, hash: &str) -> bool {
+        let Ok(view) = self.0.view_at(revision.min(self.0.revision())) else { return false };
+        let mut known = view.hashes().map(|own| own.to_string());
+        view.revision() == revision
+            && known.find(|own| own.len() == hash.len()).is_some_and(|own| own != hash)
+    }
+
     /// The same objects at a revision that is not below this one.
     #[must_use]
     pub fn advanced(&self, revision: Revision) -> Self {
-        let state = State::branch(self.view().clone(), revision.max(self.0.revision()));
-        Self(state.at_feature_level(self.0.feature_level()))
+        Self(self.0.advanced(revision))
     }
 
     /// Creates the store of a new cluster with one member, in a directory that has none. Returns its revision.

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use mvcc::{Revision, State, StateHash};
+use mvcc::{HashForm, Revision, State, StateHash};
 use proto::peer as wire;
 
 /// Number of entries between two marks. The newest index is marked too, so that an idle cluster compares its last
@@ -50,14 +50,15 @@ impl Mark {
             revision: self.revision.0,
             compacted: self.compacted.0,
             state_hash: Bytes::copy_from_slice(&self.hash.to_bytes()),
-            form: StateHash::FORM,
+            form: HashForm::at(self.feature_level) as u32,
             feature_level: self.feature_level,
         }
     }
 
     /// Reads a mark; `None` if its form cannot be compared.
     pub(super) fn read(mark: &wire::StateMark) -> Option<Self> {
-        let hash = (mark.form == StateHash::FORM).then(|| StateHash::from_bytes(&mark.state_hash))??;
+        let is_comparable = mark.form == HashForm::at(mark.feature_level) as u32;
+        let hash = is_comparable.then(|| StateHash::from_bytes(&mark.state_hash))??;
         let (revision, compacted) = (Revision(mark.revision), Revision(mark.compacted));
         Some(Self { index: mark.index, revision, compacted, hash, feature_level: mark.feature_level })
     }

@@ -434,7 +434,7 @@ impl Member {
 
     /// Whether the log is long enough for a snapshot.
     pub(super) fn wants_snapshot(&self, limits: &Limits) -> bool {
-        self.runs() && limits.wants_snapshot(self.log.bytes(), || self.snapshots.bytes())
+        self.runs() && limits.wants_snapshot(self.log.bytes(), || self.snapshots.paced_bytes())
     }
 
     /// Takes a snapshot of the applied state and purges the log that it replaces.

@@ -214,7 +214,7 @@ fn detached(mut command: Command) -> Command {
     if let CommandBody::Transact(transaction) = &mut command.body {
         for operation in &mut transaction.operations {
             if let Operation::Put(object) = operation {
-                object.bytes = Bytes::copy_from_slice(&object.bytes);
+                object.bytes = Bytes::copy_from_slice(&object.bytes.read()).into();
             }
         }
     }

@@ -152,7 +152,7 @@ impl StoppedMember {
         let state = &self.contents.state;
         let revision = Revision(state.revision().0 + REVISION_GAP);
         let entries = state.view().entries().cloned();
-        let state = State::restored(revision, revision, entries, []).at_feature_level(state.feature_level());
+        let state = State::restored(state.feature_level(), revision, revision, entries, []);
         let address = self.members().into_iter().find(|member| member.id == id).map(|member| member.address);
         let peer = Peer { address: address.unwrap_or_default() };
         let membership = Membership::new(vec![BTreeSet::from([id.0])], BTreeMap::from([(id.0, peer)]))

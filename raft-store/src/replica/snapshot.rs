@@ -3,8 +3,11 @@
 //! ```text
 //! magic, format version
 //! header record, object records, change records     each preceded by its length
-//! SHA-256 of everything before
+//! checksum of everything before                     32 bytes
 //! ```
+//!
+//! The feature level decides the format. Formats 1 and 2 use SHA-256 for the checksum and the state hash. Format 3 uses XXH3-128, and
+//! its objects may be edits of earlier ones; see [`mvcc::records`].
 //!
 //! A file gets its final name only after it is complete and synced to disk. A snapshot is used only if its checksum,
 //! its record counts and the hash of the restored state are correct.
@@ -12,6 +15,8 @@
 //! Upstream: `go.etcd.io/etcd/server/v3/etcdserver/api/snap`.
 
 mod incoming;
+#[cfg(test)]
+mod tests;
 mod verifier;
 
 use std::fs::{self, File};
@@ -21,12 +26,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use mvcc::records::{self, Restorer};
-use mvcc::{Feature, Revision, State};
+use mvcc::{Checksum, Feature, HashForm, Revision, State};
 use openraft::RaftSnapshotBuilder;
 use prost::Message;
 use proto::FORMAT_VERSION;
 use proto::store as wire;
-use sha2::{Digest as _, Sha256};
 
 pub(crate) use self::incoming::Incoming;
 use self::incoming::Spooled;
@@ -35,6 +39,7 @@ use super::convert::{self, damaged};
 use super::memory_snapshot::MemorySnapshot;
 use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::alarm::Alarm;
+use crate::housekeeping::LONG_LOG_BYTES;
 
 const MAGIC: &[u8; 8] = b"KNTKSNAP";
 
@@ -44,6 +49,9 @@ pub(crate) const HEAD: usize = MAGIC.len() + 1;
 /// The format of a snapshot whose header names a feature level above 0, see [`Feature::LeveledSnapshots`]. Otherwise it
 /// is the same as [`FORMAT_VERSION`].
 const FORMAT_LEVELED: u8 = 2;
+
+/// The format from [`Feature::CompactState`] on.
+const FORMAT_COMPACT: u8 = 3;
 
 /// The extension of an incomplete file.
 const UNFINISHED: &str = "tmp";
@@ -105,7 +113,11 @@ impl Image {
     pub(crate) fn load(&self) -> io::Result<Contents> {
         match self {
             Self::Frozen(contents) => Ok((**contents).clone()),
-            Self::File(_) | Self::Spooled(_) | Self::Memory(_) => decode(self.reader()?),
+            Self::File(_) | Self::Spooled(_) | Self::Memory(_) => {
+                let contents = decode(self.reader()?)?;
+                let form = HashForm::at(contents.state.feature_level());
+                Ok(Contents { state: contents.state.hashed_in(form), ..contents })
+            }
         }
     }
 
@@ -113,7 +125,7 @@ impl Image {
         if let Self::Frozen(contents) = self {
             return Ok(contents.meta());
         }
-        meta_of(read_header(&mut self.reader()?)?)
+        meta_of(read_header(self.reader()?)?.0)
     }
 
     /// Verifies a snapshot from another member and returns its metadata.
@@ -178,6 +190,22 @@ impl Snapshots {
             Ok(Some(Image::Memory(bytes))) => bytes.len() as u64,
             Ok(Some(Image::Spooled(_) | Image::Frozen(_)) | None) | Err(_) => 0,
         }
+    }
+
+    /// About the size that the newest snapshot would have without edits. The work of writing it depends on that.
+    pub(crate) fn whole_bytes(&self) -> u64 {
+        let header = match self.newest() {
+            Ok(Some(image @ (Image::File(_) | Image::Memory(_)))) => {
+                image.reader().and_then(read_header).ok()
+            }
+            _ => None,
+        };
+        header.map_or(0, |(header, _)| header.whole_bytes).max(self.bytes())
+    }
+
+    /// The size that decides when the next snapshot is due. Edits make snapshots no more frequent than the limit of the log does.
+    pub(crate) fn paced_bytes(&self) -> u64 {
+        self.whole_bytes().min(LONG_LOG_BYTES).max(self.bytes())
     }
 
     /// Writes a snapshot, syncs it and makes it the current one.
@@ -341,7 +369,13 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 }
 
 pub(super) fn encode(contents: &Contents, writer: &mut dyn Write) -> io::Result<()> {
-    let state = &contents.state;
+    let form = HashForm::at(contents.state.feature_level());
+    let state = &contents.state.clone().hashed_in(form);
+    let (format, whole_bytes) = match form {
+        HashForm::Xxh3 => (FORMAT_COMPACT, (state.view().bytes() + state.history().bytes()) as u64),
+        HashForm::Sha256 if state.has(Feature::LeveledSnapshots) => (FORMAT_LEVELED, 0),
+        HashForm::Sha256 => (FORMAT_VERSION, 0),
+    };
     let header = wire::SnapshotHeader {
         revision: state.revision().0,
         compacted: state.history().oldest().0,
@@ -352,19 +386,14 @@ pub(super) fn encode(contents: &Contents, writer: &mut dyn Write) -> io::Result<
         last_applied: contents.last_applied.as_ref().map(convert::position),
         membership: Some(convert::stored_membership(&contents.membership)),
         id: file_name(contents.last_applied),
+        whole_bytes,
     };
-    let mut writer = Hashing { inner: writer, hash: Sha256::new() };
+    let mut writer = Hashing { inner: writer, hash: Checksum::new(form) };
     writer.write_all(MAGIC)?;
-    writer.write_all(&[if state.has(Feature::LeveledSnapshots) {
-        FORMAT_LEVELED
-    } else {
-        FORMAT_VERSION
-    }])?;
-    write_record(&mut writer, &header)?;
-    records::entries(state).try_for_each(|entry| write_record(&mut writer, &entry))?;
-    records::changes(state).try_for_each(|change| write_record(&mut writer, &change))?;
-    let checksum = writer.hash.finalize();
-    writer.inner.write_all(&checksum)
+    writer.write_all(&[format])?;
+    write_record(&mut writer, &header.encode_to_vec())?;
+    records::write(state, |record| write_record(&mut writer, record))?;
+    writer.inner.write_all(&writer.hash.value())
 }
 
 /// Verifies a snapshot in small pieces, then decodes and encodes it again.
@@ -379,36 +408,36 @@ pub(super) fn again(file: &[u8]) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// The hash of the state has the form that the file uses, as the description and the archive of a backup do.
 pub(super) fn decode(reader: impl Read) -> io::Result<Contents> {
-    let mut reader = Hashing { inner: reader, hash: Sha256::new() };
-    let header = read_header(&mut reader)?;
-    let mut restorer = read_objects(&mut reader, header.entries)?;
+    let (header, mut reader) = read_header(reader)?;
+    let mut restorer = read_objects(&mut reader, Restorer::new(header.feature_level), header.entries)?;
     for _ in 0..header.changes {
         restorer.change(read_record(&mut reader)?).map_err(invalid)?;
     }
     let mut checksum = [0; CHECKSUM];
     reader.inner.read_exact(&mut checksum)?;
-    if reader.hash.finalize()[..] != checksum {
+    if reader.hash.value() != checksum {
         return Err(damaged("a snapshot has a wrong checksum"));
     }
     let state = restorer.finish(Revision(header.revision), Revision(header.compacted)).map_err(invalid)?;
+    let state = state.hashed_in(reader.hash.form());
     if state.hash().to_bytes()[..] != header.state_hash[..] {
         return Err(damaged("a snapshot has a wrong state hash"));
     }
     Ok(Contents {
-        state: state.at_feature_level(header.feature_level),
+        state,
         last_applied: header.last_applied.map(convert::read_position),
         membership: convert::read_stored_membership(header.membership.unwrap_or_default())?,
     })
 }
 
-/// Each byte is hashed twice, for the checksum and for the state hash. For many objects, a second thread does the latter.
-fn read_objects(reader: &mut impl Read, count: u64) -> io::Result<Restorer> {
+/// For many objects, a second thread restores them while this one reads the file and computes its checksum.
+fn read_objects(reader: &mut impl Read, mut restorer: Restorer, count: u64) -> io::Result<Restorer> {
     const BATCH: u64 = 1024;
-    let restore = |batches: &mut dyn Iterator<Item = io::Result<Vec<wire::Entry>>>| {
-        let mut restorer = Restorer::default();
+    let restore = move |batches: &mut dyn Iterator<Item = io::Result<Vec<Bytes>>>| {
         for batch in batches {
-            batch?.into_iter().try_for_each(|entry| restorer.entry(entry)).map_err(invalid)?;
+            batch?.iter().try_for_each(|entry| restorer.entry(entry)).map_err(invalid)?;
         }
         Ok(restorer)
     };
@@ -427,42 +456,48 @@ fn read_objects(reader: &mut impl Read, count: u64) -> io::Result<Restorer> {
     })
 }
 
-fn read_header(reader: &mut impl Read) -> io::Result<wire::SnapshotHeader> {
+/// Also returns the reader of the records that follow.
+fn read_header<R: Read>(mut reader: R) -> io::Result<(wire::SnapshotHeader, Hashing<R>)> {
     let mut head = [0; HEAD];
     reader.read_exact(&mut head)?;
-    check_head(&head)?;
-    let header = read_record(reader)?;
+    let mut reader = Hashing { inner: reader, hash: Checksum::new(check_head(&head)?) };
+    reader.hash.update(&head);
+    let header = Message::decode(read_record(&mut reader)?).map_err(invalid)?;
     check_header(&head, &header)?;
-    Ok(header)
+    Ok((header, reader))
 }
 
-/// Checks the magic and the format version.
-pub(crate) fn check_head(head: &[u8]) -> io::Result<()> {
+/// Checks the magic and the format version, and returns the form of the hashes.
+pub(crate) fn check_head(head: &[u8]) -> io::Result<HashForm> {
     match head.strip_prefix(MAGIC) {
-        Some([FORMAT_VERSION | FORMAT_LEVELED]) => Ok(()),
+        Some([FORMAT_VERSION | FORMAT_LEVELED]) => Ok(HashForm::Sha256),
+        Some([FORMAT_COMPACT]) => Ok(HashForm::Xxh3),
         _ => Err(damaged("the file is not a snapshot, or its format is unknown")),
     }
 }
 
-/// Checks that this version supports the feature level of a snapshot, and that the format belongs to that level.
+/// Checks that this version supports the feature level of a snapshot, and that the level allows the format.
 fn check_header(head: &[u8], header: &wire::SnapshotHeader) -> io::Result<()> {
     convert::check_supported(header.feature_level)?;
-    let is_leveled = head.last() == Some(&FORMAT_LEVELED);
-    if is_leveled != (header.feature_level >= Feature::LeveledSnapshots.level()) {
+    let fits = match head.last() {
+        Some(&FORMAT_COMPACT) => header.feature_level >= Feature::CompactState.level(),
+        Some(&FORMAT_LEVELED) => header.feature_level >= Feature::LeveledSnapshots.level(),
+        _ => header.feature_level == 0,
+    };
+    if !fits {
         return Err(damaged("the format of a snapshot does not match its feature level"));
     }
     Ok(())
 }
 
-fn write_record(writer: &mut impl Write, message: &impl Message) -> io::Result<()> {
-    let bytes = message.encode_to_vec();
+fn write_record(writer: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
     let length = u32::try_from(bytes.len()).map_err(|_| damaged("a record is larger than 4 GiB"))?;
     writer.write_all(&length.to_be_bytes())?;
-    writer.write_all(&bytes)
+    writer.write_all(bytes)
 }
 
 /// Each record has its own buffer, so that a long-lived object does not keep others in memory.
-fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M> {
+fn read_record(reader: &mut impl Read) -> io::Result<Bytes> {
     let mut length = [0; 4];
     reader.read_exact(&mut length)?;
     let length = u64::from(u32::from_be_bytes(length));
@@ -473,7 +508,7 @@ fn read_record<M: Message + Default>(reader: &mut impl Read) -> io::Result<M> {
     if bytes.len() as u64 != length {
         return Err(damaged("a snapshot is incomplete"));
     }
-    M::decode(Bytes::from(bytes)).map_err(invalid)
+    Ok(bytes.into())
 }
 
 fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
@@ -482,7 +517,7 @@ fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
 
 struct Hashing<T> {
     inner: T,
-    hash: Sha256,
+    hash: Checksum,
 }
 
 impl<W: Write> Write for Hashing<W> {
@@ -503,20 +538,4 @@ impl<R: Read> Read for Hashing<R> {
         self.hash.update(&buffer[..read]);
         Ok(read)
     }
-}
-
-#[test]
-fn many_objects_are_read_in_order_and_only_if_complete() -> io::Result<()> {
-    let mut bytes = Vec::new();
-    for revision in 1..=3000 {
-        let key = wire::Key { resource: "r".into(), namespace: String::new(), name: revision.to_string() };
-        let object = Some(wire::Object { key: Some(key), ..Default::default() });
-        write_record(&mut bytes, &wire::Entry { object, revision, created: revision })?;
-    }
-    let state =
-        read_objects(&mut &bytes[..], 3000)?.finish(Revision(3000), Revision(3000)).map_err(invalid)?;
-    assert_eq!(state.view().len(), 3000);
-    assert!(read_objects(&mut &bytes[..bytes.len() - 1], 3000).is_err());
-    assert!(read_objects(&mut &bytes[..], u64::MAX).is_err());
-    Ok(())
 }

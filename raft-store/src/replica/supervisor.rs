@@ -447,7 +447,7 @@ impl Replica {
     /// The largest size that the next snapshot can have: that of the last one and of the log since.
     pub(crate) fn snapshot_bytes_max(&self) -> u64 {
         let member = self.running.load();
-        member.snapshots().bytes() + member.log().bytes() as u64
+        member.snapshots().whole_bytes() + member.log().bytes() as u64
     }
 
     /// Takes a snapshot of the applied state and purges the log that it replaces.

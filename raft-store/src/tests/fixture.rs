@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use mvcc::{Entry, Key, Object, Operation, Outcome, Precondition, Revision, Transaction};
 
 use crate::log::{FaultyBackend, FaultyDisk};
@@ -23,7 +22,7 @@ pub(crate) fn object(name: &str, content: &str) -> Object {
         owners: Vec::new(),
         metadata: 0..0,
         revision_at: 0,
-        bytes: Bytes::copy_from_slice(content.as_bytes()),
+        bytes: content.to_owned().into(),
     }
 }
 
@@ -51,7 +50,7 @@ pub(crate) fn content(store: &Store, name: &str) -> Option<String> {
 }
 
 pub(crate) fn text(entry: &Entry) -> String {
-    String::from_utf8(entry.object.bytes.to_vec()).expect("tests write text")
+    String::from_utf8(entry.object.bytes.read().into_owned()).expect("tests write text")
 }
 
 /// A simulated computer. It keeps its disk when a store on it is stopped or loses power.

@@ -119,7 +119,7 @@ async fn a_panic_in_apply_is_reported() {
     let store = Computer::default().boot().await;
     applied(&store, put("c", "v")).await;
     store.spoil(|machine| {
-        machine.spoil(|state| *state = State::restored(Revision(5), Revision::ZERO, [], []))
+        machine.spoil(|state| *state = State::restored(0, Revision(5), Revision::ZERO, [], []))
     });
     // The history ends before the revision of the state, so the next change causes a panic. The proposal is never
     // answered.

@@ -1,13 +1,12 @@
 //! Data on disks and from members: log frames, entries, commands, snapshots.
 
 use bytes::Bytes;
-use mvcc::records::{Restorer, changes, entries};
-use mvcc::{Command, Revision, State, Term, wire};
+use mvcc::records::{self, Restorer};
+use mvcc::{Checksum, Command, FEATURE_LEVEL_MAX, HashForm, Revision, State, Term, wire};
 use prost::Message;
 use proto::store;
 use raft_store::log::{Op, Record};
 use raft_store::untrusted;
-use sha2::{Digest, Sha256};
 
 use crate::document::pieces;
 
@@ -91,9 +90,13 @@ fn take(state: &mut State, command: &Command, term: Term) {
 }
 
 fn restored(state: &State) -> State {
-    let mut restorer = Restorer::default();
-    entries(state).for_each(|entry| restorer.entry(entry).expect("own entry"));
-    changes(state).for_each(|change| restorer.change(change).expect("own change"));
+    let (mut restorer, mut count) = (Restorer::new(state.feature_level()), 0);
+    let read = records::write(state, |record| {
+        let record = Bytes::copy_from_slice(record);
+        count += 1;
+        if count <= state.view().len() { restorer.entry(&record) } else { restorer.change(record) }
+    });
+    read.expect("own record");
     let compacted = Revision(state.history().oldest().0);
     restorer.finish(state.revision(), compacted).expect("own records")
 }
@@ -112,10 +115,11 @@ pub fn snapshot(data: &[u8]) {
     const CHECKSUM: usize = 32;
     let mut file = data.to_vec();
     again(&file);
-    if file.len() > CHECKSUM {
-        let body = file.len() - CHECKSUM;
-        let checksum = Sha256::digest(&file[..body]);
-        file[body..].copy_from_slice(&checksum);
+    let Some(body) = file.len().checked_sub(CHECKSUM) else { return };
+    for form in [HashForm::Sha256, HashForm::Xxh3] {
+        let mut checksum = Checksum::new(form);
+        checksum.update(&file[..body]);
+        file[body..].copy_from_slice(&checksum.value());
         again(&file);
     }
 }
@@ -128,20 +132,19 @@ fn again(file: &[u8]) {
 
 /// The records of a snapshot: entries, an empty piece, then changes.
 pub fn snapshot_records(data: &[u8]) {
-    let mut restorer = Restorer::default();
+    let mut restorer = Restorer::new(FEATURE_LEVEL_MAX);
     let mut pieces = pieces(data);
     for piece in pieces.by_ref().take_while(|piece| !piece.is_empty()) {
-        let Ok(entry) = store::Entry::decode(piece) else { return };
-        if restorer.entry(entry).is_err() {
+        if restorer.entry(&piece).is_err() {
             return;
         }
     }
     let (mut first, mut last) = (None, 0);
     for piece in pieces {
-        let Ok(change) = store::Change::decode(piece) else { return };
+        let Ok(change) = store::Change::decode(piece.clone()) else { return };
         last = change.revision;
         first = first.or(Some(change.revision));
-        if restorer.change(change).is_err() {
+        if restorer.change(piece).is_err() {
             return;
         }
     }

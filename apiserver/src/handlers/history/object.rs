@@ -288,7 +288,7 @@ impl ObjectHistory<'_> {
                 return Ok(false);
             }
             let previous = record.previous()?;
-            weight += previous.as_ref().map_or(0, |entry| weight::of_json(&entry.object.bytes));
+            weight += previous.as_ref().map_or(0, |entry| weight::of_json(&entry.object.bytes.read()));
             let older = self.tree(previous.as_ref()).map_err(std::io::Error::other)?;
             let newer = std::mem::replace(&mut newer, older.clone());
             if !self.reach.covers(record.revision) {

@@ -222,7 +222,7 @@ fn resources(
 
 impl RestoreSet {
     fn select(&mut self, context: &Context, entry: &Arc<Entry>) -> ApiResult<()> {
-        context.spend(weight::of_json(&entry.object.bytes))?;
+        context.spend(weight::of_json(&entry.object.bytes.read()))?;
         // The error names a missing key.
         context.server.codec.plain(&entry.object)?;
         self.selected.push(entry.clone());

@@ -37,7 +37,8 @@ impl Kind {
     /// Whether a webhook has to convert a stored object before it can be read in this version.
     pub fn is_foreign(&self, object: &Object) -> bool {
         let Some(translation) = &self.translation else { return false };
-        *object.version != *self.api_version && !object.bytes.starts_with(translation.prefix.as_bytes())
+        let start = || object.bytes.read_part(0..translation.prefix.len().min(object.bytes.len()));
+        *object.version != *self.api_version && *start() != *translation.prefix.as_bytes()
     }
 
     /// Brings an object that a webhook has returned into the form of this version.

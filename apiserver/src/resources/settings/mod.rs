@@ -118,7 +118,8 @@ pub(crate) fn is_own(key: &Key) -> bool {
 impl Settings {
     /// The settings in a view. A value that another version has stored and this one does not understand has no effect.
     pub(crate) fn of(view: &View) -> Self {
-        let stored = view.entry(&key()).and_then(|entry| serde_json::from_slice(&entry.object.bytes).ok());
+        let stored =
+            view.entry(&key()).and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
         let stored: Tree = stored.unwrap_or_default();
         let mut settings = Self {
             applies_annotations: false,

@@ -26,7 +26,7 @@ fn object(resource: &str, name: &str, owner: Option<&str>, mib: usize) -> Object
 }
 
 fn open(object: &Object) -> Option<Value> {
-    serde_json::from_slice(&object.bytes).ok()
+    serde_json::from_slice(&object.bytes.read()).ok()
 }
 
 fn creation(objects: &[Object]) -> Transaction {

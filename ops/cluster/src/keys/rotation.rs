@@ -116,7 +116,7 @@ impl Offer {
     /// The offer in a view, with the revision of its ConfigMap.
     fn of(view: &View) -> Option<(Self, String)> {
         let entry = view.find("configmaps", NAMESPACE, NAME)?;
-        let object: Value = serde_json::from_slice(&entry.object.bytes).ok()?;
+        let object: Value = serde_json::from_slice(&entry.object.bytes.read()).ok()?;
         Some((Self::deserialize(&object["data"]).ok()?, entry.revision.to_string()))
     }
 

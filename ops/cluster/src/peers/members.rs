@@ -196,7 +196,7 @@ fn names(store: &Store) -> BTreeMap<String, String> {
     let view = store.view();
     let stored = view.find("configmaps", "kube-system", SERVERS);
     let stored: Value =
-        stored.and_then(|entry| serde_json::from_slice(&entry.object.bytes).ok()).unwrap_or_default();
+        stored.and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok()).unwrap_or_default();
     let entries = stored["data"].as_object().into_iter().flatten();
     entries.filter_map(|(id, entry)| Some((id.clone(), name_in(entry.as_str()?)?))).collect()
 }

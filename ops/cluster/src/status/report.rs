@@ -272,7 +272,7 @@ impl Reporter {
 fn copy_of(store: &Store) -> Option<String> {
     let view = store.view();
     let entry = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME)?;
-    let settings: Value = serde_json::from_slice(&entry.object.bytes).ok()?;
+    let settings: Value = serde_json::from_slice(&entry.object.bytes.read()).ok()?;
     let original = settings["data"][api_objects::rehearsal::SETTING].as_str()?.trim();
     (!original.is_empty()).then(|| original.to_owned())
 }

@@ -233,7 +233,7 @@ impl Objects for State {
 /// Searching the bytes costs a fraction of decoding them.
 pub(super) fn may_contain(entry: &Entry, text: &str) -> bool {
     entry.object.sealing.is_some()
-        || std::str::from_utf8(&entry.object.bytes).is_ok_and(|json| json.contains(text))
+        || std::str::from_utf8(&entry.object.bytes.read()).is_ok_and(|json| json.contains(text))
 }
 
 fn versioned(state: &State, entry: &Entry) -> Option<Value> {

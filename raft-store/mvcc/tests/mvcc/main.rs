@@ -2,5 +2,6 @@
 
 mod model;
 mod property;
+mod sharing;
 mod transcript;
 mod wire;

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use mvcc::{
     Applied, Change, Command, CommandBody, Entry, Interest, Key, Object, Operation, Outcome, Precondition,
-    ProposalId, Revision, State, Term, Transaction, View, records,
+    ProposalId, Revision, State, Term, Transaction, View,
 };
 use proptest::prelude::*;
 
 use crate::model::{Model, Verdict, Version, matches};
+use crate::sharing::{raise, restarted};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -21,6 +21,8 @@ enum Step {
     Compact(u8),
     /// Converts the state to records and back.
     Restart,
+    /// Raises the feature level to the highest one.
+    Raise,
 }
 
 // There are only a few names, so that many steps concern the same objects.
@@ -54,7 +56,9 @@ fn object() -> impl Strategy<Value = Object> {
             owners: owners.into_iter().collect(),
             metadata: 0..1,
             revision_at: 1,
-            bytes: Bytes::from(content.to_string()),
+            // Half of them are long enough to be stored as edits.
+            bytes: format!(r#"{{"a":"{content}","b":"{}"}}"#, "x".repeat(usize::from(content % 2) * 512))
+                .into(),
         },
     )
 }
@@ -111,6 +115,7 @@ fn step() -> impl Strategy<Value = Step> {
         12 => (transaction(), 1_u64..3).prop_map(|(transaction, term)| Step::Transact { transaction, term }),
         1 => any::<u8>().prop_map(Step::Compact),
         1 => Just(Step::Restart),
+        1 => Just(Step::Raise),
     ]
 }
 
@@ -136,6 +141,7 @@ proptest! {
                     model.compact(at);
                 }
                 Step::Restart => state = restarted(&state),
+                Step::Raise => raise(&mut state),
             }
             prop_assert_eq!(state.history().oldest().0, model.compacted());
             same_objects(state.view(), &model, model.revision())?;
@@ -196,17 +202,6 @@ fn transact(
     Ok(())
 }
 
-fn restarted(state: &State) -> State {
-    let mut restorer = records::Restorer::default();
-    for entry in records::entries(state) {
-        restorer.entry(entry).expect("what was written is valid");
-    }
-    for change in records::changes(state) {
-        restorer.change(change).expect("what was written is valid");
-    }
-    restorer.finish(state.revision(), state.history().oldest()).expect("the records belong together")
-}
-
 fn version(entry: &Entry) -> Version {
     (entry.object.clone(), entry.revision.0, entry.created.0)
 }
@@ -223,6 +218,10 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
     for resource in RESOURCES.map(Arc::<str>::from) {
         let all = found(&Interest::Resource(resource.clone()));
         prop_assert_eq!(view.count(&resource, None), all.len());
+        prop_assert_eq!(
+            view.bytes_of(&resource),
+            all.iter().map(|(object, ..)| object.cost()).sum::<usize>()
+        );
         prop_assert_eq!(&versions(view.list(&resource, None, None)), &all);
         for (skipped, (object, ..)) in all.iter().enumerate() {
             let rest = view.list(&resource, None, Some((&object.key.namespace, &object.key.name)));
@@ -232,6 +231,22 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
             let (resource, namespace) = (resource.clone(), namespace.clone());
             let listed = versions(view.list(&resource, Some(&namespace), None));
             prop_assert_eq!(view.count(&resource, Some(&namespace)), listed.len());
+            let of_node = listed
+                .iter()
+                .filter(|(object, ..)| object.attribute("node").is_some_and(|node| &**node == "1"));
+            prop_assert_eq!(
+                versions(view.by_attribute_in(&resource, Some(&namespace), "node", "1")),
+                Vec::from_iter(of_node.cloned())
+            );
+            for after in [("", "y"), ("a", "y"), ("aa", "")] {
+                let rest =
+                    listed.iter().filter(|(object, ..)| (&*object.key.namespace, &*object.key.name) > after);
+                prop_assert!(
+                    view.list(&resource, Some(&namespace), Some(after))
+                        .map(|entry| entry.revision.0)
+                        .eq(rest.map(|version| version.1))
+                );
+            }
             prop_assert_eq!(listed, found(&Interest::Namespace { resource, namespace }));
         }
         for (name, value) in [("node", "1"), ("node", "2"), ("phase", "1"), ("phase", "2")] {
@@ -239,6 +254,10 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
             let listed = versions(view.by_attribute(&resource, &name, &value));
             prop_assert_eq!(listed, found(&Interest::Attribute { resource: resource.clone(), name, value }));
         }
+    }
+    for namespace in NAMESPACES {
+        let own = held.iter().filter(|(object, ..)| &*object.key.namespace == namespace);
+        prop_assert_eq!(view.bytes_in(namespace), own.map(|(object, ..)| object.cost()).sum::<usize>());
     }
     for owner in ["o1", "o2"] {
         prop_assert_eq!(versions(view.by_owner(owner)), found(&Interest::Owner(owner.into())));

@@ -14,7 +14,6 @@
 use std::fs;
 use std::path::Path;
 
-use bytes::Bytes;
 use mvcc::{
     Change, ChangeKind, Command, CommandBody, Compacted, Entry, Interest, Key, Object, Operation, Outcome,
     Precondition, ProposalId, REFUSED_BY_FENCE, REFUSED_BY_LEVEL, Revision, State, Term, Transaction,
@@ -174,7 +173,7 @@ fn parse(words: Vec<&str>) -> Operation {
         owners: option(&words, "owner").map(Into::into).into_iter().collect(),
         metadata: 0..0,
         revision_at: 0,
-        bytes: Bytes::copy_from_slice(words[2].as_bytes()),
+        bytes: words[2].to_owned().into(),
     })
 }
 
@@ -202,7 +201,7 @@ fn key(name: &str) -> Key {
 }
 
 fn show(entry: &Entry) -> String {
-    let content = String::from_utf8_lossy(&entry.object.bytes);
+    let content = String::from_utf8_lossy(&entry.object.bytes.read()).into_owned();
     format!("{}={content}@{}", entry.object.key.name, entry.revision)
 }
 

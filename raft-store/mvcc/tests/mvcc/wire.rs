@@ -31,7 +31,7 @@ fn object() -> Object {
         owners: vec!["9f2e".into()],
         metadata: 10..90,
         revision_at: 11,
-        bytes: Bytes::from_static(b"{\"kind\":\"Pod\"}"),
+        bytes: r#"{"kind":"Pod"}"#.into(),
     }
 }
 
@@ -143,7 +143,7 @@ fn fields_are_written_as_the_generated_code_writes_them() {
         owners: vec!["".into()],
         metadata: 0..0,
         revision_at: 0,
-        bytes: Bytes::new(),
+        bytes: "".into(),
     };
     // Around the sizes at which a length needs another byte.
     let sized =

@@ -1,4 +1,4 @@
-//! Verifies a snapshot while its bytes arrive: one record at a time, and without keeping the records.
+//! Verifies a snapshot while its bytes arrive: one record at a time, and keeping only those to which later ones may refer.
 //!
 //! It checks the format, the record counts, the order of the history, the hash of the state and the checksum of the
 //! file. Whether the history leads to the state is checked when the snapshot is loaded, because that needs all records.
@@ -7,11 +7,11 @@ use std::io::{self, Write};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use mvcc::records::StateHasher;
-use prost::Message;
+use mvcc::{Checksum, HashForm};
+use prost::Message as _;
 use proto::store as wire;
-use sha2::{Digest as _, Sha256};
 
-use super::{CHECKSUM, HEAD, check_head, check_header, meta_of};
+use super::{CHECKSUM, HEAD, check_head, check_header, invalid, meta_of};
 use crate::replica::convert::damaged;
 use crate::replica::types::SnapshotMeta;
 
@@ -20,12 +20,12 @@ const RECORD_BYTES_MAX: usize = 32 << 20;
 const LENGTH_BYTES: usize = 4;
 
 /// Accepts the bytes of a snapshot in pieces of any size.
-#[derive(Default)]
 pub(crate) struct Verifier {
     /// The received bytes of the current part.
     pending: BytesMut,
     next: Section,
-    hash: Sha256,
+    /// It and `state_hash` are replaced once the format is known.
+    hash: Checksum,
     /// Magic and format version.
     head: Bytes,
     header: wire::SnapshotHeader,
@@ -34,15 +34,22 @@ pub(crate) struct Verifier {
     changes: u64,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Section {
-    #[default]
     Magic,
     Header,
     Entries,
     Changes,
     Checksum,
     End,
+}
+
+impl Default for Verifier {
+    fn default() -> Self {
+        let (pending, head, header, entries, changes) = Default::default();
+        let (hash, state_hash) = (Checksum::new(HashForm::Sha256), StateHasher::new(HashForm::Sha256));
+        Self { pending, next: Section::Magic, hash, head, header, state_hash, entries, changes }
+    }
 }
 
 impl Verifier {
@@ -71,13 +78,14 @@ impl Verifier {
     fn step(&mut self) -> io::Result<bool> {
         self.next = match self.next {
             Section::Magic if self.pending.len() >= HEAD => {
+                let form = check_head(&self.pending[..HEAD])?;
+                (self.hash, self.state_hash) = (Checksum::new(form), StateHasher::new(form));
                 self.head = self.hashed(HEAD);
-                check_head(&self.head)?;
                 Section::Header
             }
             Section::Header => {
                 let Some(record) = self.record()? else { return Ok(false) };
-                self.header = read(record)?;
+                self.header = wire::SnapshotHeader::decode(record).map_err(invalid)?;
                 check_header(&self.head, &self.header)?;
                 Section::Entries
             }
@@ -89,23 +97,23 @@ impl Verifier {
             }
             Section::Entries => {
                 let Some(record) = self.record()? else { return Ok(false) };
-                self.state_hash.add(read(record)?).map_err(invalid)?;
+                // A copy, so that a base does not keep the whole buffer in memory.
+                self.state_hash.entry(&Bytes::copy_from_slice(&record)).map_err(invalid)?;
                 self.entries += 1;
                 Section::Entries
             }
             Section::Changes if self.changes == self.header.changes => Section::Checksum,
             Section::Changes => {
                 let Some(record) = self.record()? else { return Ok(false) };
-                let change: wire::Change = read(record)?;
+                let revision = self.state_hash.change(Bytes::copy_from_slice(&record)).map_err(invalid)?;
                 self.changes += 1;
-                if Some(change.revision) != self.header.compacted.checked_add(self.changes) {
+                if Some(revision.0) != self.header.compacted.checked_add(self.changes) {
                     return Err(damaged("the history of a snapshot has a gap"));
                 }
                 Section::Changes
             }
             Section::Checksum if self.pending.len() >= CHECKSUM => {
-                let expected = std::mem::take(&mut self.hash).finalize();
-                if self.pending.split_to(CHECKSUM)[..] != expected[..] {
+                if self.pending.split_to(CHECKSUM)[..] != self.hash.value() {
                     return Err(damaged("a snapshot has a wrong checksum"));
                 }
                 Section::End
@@ -147,12 +155,4 @@ impl Write for Verifier {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-fn read<M: Message + Default>(record: Bytes) -> io::Result<M> {
-    M::decode(record).map_err(invalid)
-}
-
-fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, error)
 }

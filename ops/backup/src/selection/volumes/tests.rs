@@ -64,7 +64,7 @@ fn shop(with_data: bool) -> Selection {
 fn plan(selection: &Selection, then: &[Stored], now: &[Stored]) -> Result<Plan, Failure> {
     let (now, then) = (view(now), view(then));
     let states =
-        States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes).ok() };
+        States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes.read()).ok() };
     selection.plan(states, &Arc::new(Keyring::generate(&mut SystemRandom)))
 }
 
@@ -125,7 +125,7 @@ fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
         ["data-db-0", "data-db-1", "data-db-other"].map(|name| (Key::new(CLAIMS, "shop", name), json!({})));
     let (then, now) = (view(&[set.clone(), gone.clone(), present.clone(), other]), view(&[present]));
     let states =
-        States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes).ok() };
+        States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes.read()).ok() };
     assert_eq!(with_claims([set.0.clone()].into(), states), [set.0, gone.0].into());
 }
 

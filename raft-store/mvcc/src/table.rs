@@ -1,0 +1,118 @@
+//! The objects of one resource, by namespace and name.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use crate::entry::Entry;
+use crate::tree::Tree;
+use crate::types::Key;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Table {
+    pub(crate) resource: Arc<str>,
+    /// Namespaces without objects are absent.
+    namespaces: Tree<Namespace>,
+    pub(crate) len: usize,
+    /// The cost of the objects.
+    pub(crate) bytes: usize,
+}
+
+#[derive(Debug, Clone)]
+struct Namespace {
+    name: Arc<str>,
+    entries: Tree<Arc<Entry>>,
+}
+
+/// As `cmp`, but most names of resources and namespaces differ in their first byte, which needs no call.
+pub(crate) fn compare(own: &str, other: &str) -> Ordering {
+    own.as_bytes().first().cmp(&other.as_bytes().first()).then_with(|| own.cmp(other))
+}
+
+impl Table {
+    /// The table of entries that belong to the resource and are in key order.
+    pub(crate) fn of(resource: Arc<str>, entries: &[Arc<Entry>]) -> Self {
+        let namespaces = entries.chunk_by(|one, next| one.object.key.namespace == next.object.key.namespace);
+        let namespaces = namespaces.map(|entries| Namespace {
+            name: entries[0].object.key.namespace.clone(),
+            entries: Tree::from_sorted(entries.to_vec()),
+        });
+        let bytes = entries.iter().map(|entry| entry.cost()).sum();
+        Self { resource, namespaces: Tree::from_sorted(namespaces.collect()), len: entries.len(), bytes }
+    }
+
+    /// The object, or else one that is next to its position.
+    pub(crate) fn search(&self, namespace: &str, name: &str) -> Option<Result<&Arc<Entry>, &Arc<Entry>>> {
+        match self.namespaces.search(in_namespace(namespace))? {
+            Ok(namespace) => namespace.entries.search(named(name)),
+            Err(other) => other.entries.search(|_| Ordering::Equal)?.ok().map(Err),
+        }
+    }
+
+    pub(crate) fn count(&self, namespace: &str) -> usize {
+        self.namespaces.get(in_namespace(namespace)).map_or(0, |namespace| namespace.entries.len())
+    }
+
+    /// See [`crate::View::list`].
+    pub(crate) fn list<'a>(
+        &'a self,
+        namespace: Option<&str>,
+        after: Option<(&str, &str)>,
+    ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
+        let start = namespace.max(after.map(|(namespace, _)| namespace)).unwrap_or_default();
+        let (first, rest) = match namespace {
+            Some(wanted) => (self.namespaces.get(in_namespace(wanted)).filter(|_| wanted == start), None),
+            None => {
+                let mut rest = self.namespaces.iter_from(|own| *own.name < *start);
+                (rest.next(), Some(rest))
+            }
+        };
+        let first = first.map(|first| match after.filter(|(namespace, _)| **namespace == *first.name) {
+            Some((_, name)) => first.entries.iter_from(|entry| *entry.object.key.name <= *name),
+            None => first.entries.iter(),
+        });
+        first
+            .into_iter()
+            .chain(rest.into_iter().flatten().map(|namespace| namespace.entries.iter()))
+            .flatten()
+    }
+
+    pub(crate) fn insert(&mut self, entry: &Arc<Entry>) {
+        let Key { namespace, name, .. } = &entry.object.key;
+        match self.namespaces.get_mut(in_namespace(namespace)) {
+            Some(namespace) => namespace.entries.insert(named(name), entry.clone()),
+            None => {
+                let new =
+                    Namespace { name: namespace.clone(), entries: Tree::from_sorted(vec![entry.clone()]) };
+                self.namespaces.insert(in_namespace(namespace), new);
+            }
+        }
+        self.len += 1;
+    }
+
+    pub(crate) fn update(&mut self, entry: &Arc<Entry>) {
+        let key = &entry.object.key;
+        *self.entries_mut(key).get_mut(named(&key.name)).expect("the replaced object is stored") =
+            entry.clone();
+    }
+
+    pub(crate) fn remove(&mut self, key: &Key) {
+        let entries = self.entries_mut(key);
+        entries.remove(named(&key.name));
+        if entries.is_empty() {
+            self.namespaces.remove(in_namespace(&key.namespace));
+        }
+        self.len -= 1;
+    }
+
+    fn entries_mut(&mut self, key: &Key) -> &mut Tree<Arc<Entry>> {
+        &mut self.namespaces.get_mut(in_namespace(&key.namespace)).expect("the object is stored").entries
+    }
+}
+
+fn in_namespace(name: &str) -> impl Fn(&Namespace) -> Ordering {
+    move |own| compare(&own.name, name)
+}
+
+fn named(name: &str) -> impl Fn(&Arc<Entry>) -> Ordering {
+    move |own| (*own.object.key.name).cmp(name)
+}
