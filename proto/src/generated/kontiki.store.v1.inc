@@ -241,7 +241,7 @@ pub struct Entry {
     pub revision: u64,
     #[prost(uint64, tag = "3")]
     pub created: u64,
-    /// Only in snapshots of format 3. If it is above 0, the object has no bytes, and
+    /// Only in snapshots, from level 4 on. If it is above 0, the object has no bytes, and
     /// they are `edits` of a base before this entry: 1 names the last one, 1024 at most.
     #[prost(uint32, tag = "5")]
     pub base_distance: u32,
@@ -305,7 +305,7 @@ pub struct SnapshotHeader {
     pub revision: u64,
     #[prost(uint64, tag = "2")]
     pub compacted: u64,
-    /// The replicated feature level. It is above 0 only in snapshots of formats 2 and 3.
+    /// The replicated feature level. It is above 0 only in snapshots of format 2.
     #[prost(uint32, tag = "3")]
     pub feature_level: u32,
     /// Numbers of records that follow.
@@ -323,9 +323,12 @@ pub struct SnapshotHeader {
     /// Id of the snapshot, unique within its member.
     #[prost(string, tag = "9")]
     pub id: ::prost::alloc::string::String,
-    /// Only in format 3: about the size that the file would have without edits.
+    /// From level 4 on: about the size that the file would have without edits.
     #[prost(uint64, tag = "11")]
     pub whole_bytes: u64,
+    /// The form of the state hash and of the checksum, as in StateMark. 0 stands for 1.
+    #[prost(uint32, tag = "12")]
+    pub hash_form: u32,
 }
 /// A position in the Raft log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

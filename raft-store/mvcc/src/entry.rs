@@ -25,6 +25,8 @@ pub struct Entry {
 struct Known {
     /// Whether the content has passed [`Entry::passes`].
     is_checked: AtomicBool,
+    /// See [`Entry::is_canonical`].
+    is_canonical: AtomicBool,
     /// Only a state below [`crate::Feature::CompactState`] asks for it.
     sha256: OnceLock<Box<[u64; 4]>>,
 }
@@ -70,6 +72,16 @@ impl Entry {
             return true;
         }
         has_passed
+    }
+
+    /// Whether a reader has [noted](Entry::note_canonical) that the content has the form in which it would print it.
+    pub fn is_canonical(&self) -> bool {
+        self.known.is_canonical.load(Ordering::Relaxed)
+    }
+
+    /// Makes [`Entry::is_canonical`] true.
+    pub fn note_canonical(&self) {
+        self.known.is_canonical.store(true, Ordering::Relaxed);
     }
 
     /// The digest that this version adds to the state hash.

@@ -24,8 +24,8 @@ pub enum Feature {
     /// The settings `sized-volumes` and `volume-backup-interval`, and operations on volumes. An earlier leader would not delete
     /// the new volumes, and would schedule pods to a volume that is being moved.
     VolumeCopies,
-    /// The state hash in the form [`crate::HashForm::Xxh3`], and snapshots of format 3, which have that hash and store similar
-    /// objects as edits. Earlier versions could neither compare the hash nor read the snapshots and backups.
+    /// The state hash in the form [`crate::HashForm::Xxh3`], and snapshots that have this hash and store similar objects as edits.
+    /// Earlier versions could neither compare the hash nor read the snapshots and backups.
     CompactState,
 }
 

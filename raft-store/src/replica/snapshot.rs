@@ -6,8 +6,9 @@
 //! checksum of everything before                     32 bytes
 //! ```
 //!
-//! The feature level decides the format. Formats 1 and 2 use SHA-256 for the checksum and the state hash. Format 3 uses XXH3-128, and
-//! its objects may be edits of earlier ones; see [`mvcc::records`].
+//! From [`Feature::CompactState`] on, XXH3-128 replaces SHA-256 in the checksum and the state hash, and objects may be edits of
+//! earlier ones; see [`mvcc::records`]. Only the header says so. The format version stays, so that an earlier version reads the level
+//! and asks for a newer program instead of reporting damage.
 //!
 //! A file gets its final name only after it is complete and synced to disk. A snapshot is used only if its checksum,
 //! its record counts and the hash of the restored state are correct.
@@ -49,9 +50,6 @@ pub(crate) const HEAD: usize = MAGIC.len() + 1;
 /// The format of a snapshot whose header names a feature level above 0, see [`Feature::LeveledSnapshots`]. Otherwise it
 /// is the same as [`FORMAT_VERSION`].
 const FORMAT_LEVELED: u8 = 2;
-
-/// The format from [`Feature::CompactState`] on.
-const FORMAT_COMPACT: u8 = 3;
 
 /// The extension of an incomplete file.
 const UNFINISHED: &str = "tmp";
@@ -371,10 +369,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 pub(super) fn encode(contents: &Contents, writer: &mut dyn Write) -> io::Result<()> {
     let form = HashForm::at(contents.state.feature_level());
     let state = &contents.state.clone().hashed_in(form);
-    let (format, whole_bytes) = match form {
-        HashForm::Xxh3 => (FORMAT_COMPACT, (state.view().bytes() + state.history().bytes()) as u64),
-        HashForm::Sha256 if state.has(Feature::LeveledSnapshots) => (FORMAT_LEVELED, 0),
-        HashForm::Sha256 => (FORMAT_VERSION, 0),
+    let (hash_form, whole_bytes) = match form {
+        HashForm::Xxh3 => (form as u32, (state.view().bytes() + state.history().bytes()) as u64),
+        HashForm::Sha256 => (0, 0),
     };
     let header = wire::SnapshotHeader {
         revision: state.revision().0,
@@ -387,10 +384,15 @@ pub(super) fn encode(contents: &Contents, writer: &mut dyn Write) -> io::Result<
         membership: Some(convert::stored_membership(&contents.membership)),
         id: file_name(contents.last_applied),
         whole_bytes,
+        hash_form,
     };
     let mut writer = Hashing { inner: writer, hash: Checksum::new(form) };
     writer.write_all(MAGIC)?;
-    writer.write_all(&[format])?;
+    writer.write_all(&[if state.has(Feature::LeveledSnapshots) {
+        FORMAT_LEVELED
+    } else {
+        FORMAT_VERSION
+    }])?;
     write_record(&mut writer, &header.encode_to_vec())?;
     records::write(state, |record| write_record(&mut writer, record))?;
     writer.inner.write_all(&writer.hash.value())
@@ -460,34 +462,35 @@ fn read_objects(reader: &mut impl Read, mut restorer: Restorer, count: u64) -> i
 fn read_header<R: Read>(mut reader: R) -> io::Result<(wire::SnapshotHeader, Hashing<R>)> {
     let mut head = [0; HEAD];
     reader.read_exact(&mut head)?;
-    let mut reader = Hashing { inner: reader, hash: Checksum::new(check_head(&head)?) };
-    reader.hash.update(&head);
-    let header = Message::decode(read_record(&mut reader)?).map_err(invalid)?;
-    check_header(&head, &header)?;
-    Ok((header, reader))
+    check_head(&head)?;
+    let (header, hash) = checked_header(&head, &read_record(&mut reader)?)?;
+    Ok((header, Hashing { inner: reader, hash }))
 }
 
-/// Checks the magic and the format version, and returns the form of the hashes.
-pub(crate) fn check_head(head: &[u8]) -> io::Result<HashForm> {
+/// Checks the magic and the format version.
+pub(crate) fn check_head(head: &[u8]) -> io::Result<()> {
     match head.strip_prefix(MAGIC) {
-        Some([FORMAT_VERSION | FORMAT_LEVELED]) => Ok(HashForm::Sha256),
-        Some([FORMAT_COMPACT]) => Ok(HashForm::Xxh3),
+        Some([FORMAT_VERSION | FORMAT_LEVELED]) => Ok(()),
         _ => Err(damaged("the file is not a snapshot, or its format is unknown")),
     }
 }
 
-/// Checks that this version supports the feature level of a snapshot, and that the level allows the format.
-fn check_header(head: &[u8], header: &wire::SnapshotHeader) -> io::Result<()> {
+/// Checks that this version supports the feature level of a snapshot, and that the format belongs to that level. Returns the header
+/// and the checksum up to its end.
+fn checked_header(head: &[u8], record: &[u8]) -> io::Result<(wire::SnapshotHeader, Checksum)> {
+    let header = wire::SnapshotHeader::decode(record).map_err(invalid)?;
     convert::check_supported(header.feature_level)?;
-    let fits = match head.last() {
-        Some(&FORMAT_COMPACT) => header.feature_level >= Feature::CompactState.level(),
-        Some(&FORMAT_LEVELED) => header.feature_level >= Feature::LeveledSnapshots.level(),
-        _ => header.feature_level == 0,
-    };
-    if !fits {
+    let form = if header.hash_form == 0 { HashForm::Sha256 } else { HashForm::at(header.feature_level) };
+    let is_leveled = head.last() == Some(&FORMAT_LEVELED);
+    if is_leveled != (header.feature_level >= Feature::LeveledSnapshots.level())
+        || header.hash_form.max(1) != form as u32
+    {
         return Err(damaged("the format of a snapshot does not match its feature level"));
     }
-    Ok(())
+    let mut hashing = Hashing { inner: io::sink(), hash: Checksum::new(form) };
+    hashing.write_all(head)?;
+    write_record(&mut hashing, record)?;
+    Ok((header, hashing.hash))
 }
 
 fn write_record(writer: &mut impl Write, bytes: &[u8]) -> io::Result<()> {

@@ -42,7 +42,7 @@ fn correct_checksum(file: &mut [u8], form: HashForm) {
 
 #[test]
 fn the_feature_level_decides_the_format() {
-    for (level, format, copies) in [(0, 1, 3), (1, 2, 3), (3, 2, 3), (4, 3, 1)] {
+    for (level, format, copies) in [(0, 1, 3), (1, 2, 3), (3, 2, 3), (4, 2, 1)] {
         let (state, file) = (state(level), file(&state(level)));
         assert_eq!((file[HEAD - 1], file.len() / 520), (format, copies), "{level}");
         assert_eq!(again(&file).unwrap(), file);
@@ -76,11 +76,16 @@ fn the_state_hash_finds_wrong_edits_under_a_correct_checksum() {
 }
 
 #[test]
-fn a_format_needs_its_feature_level() {
-    let mut file = file(&state(3));
-    file[HEAD - 1] = FORMAT_COMPACT;
-    let error = read_header(&file[..]).err().unwrap();
-    assert!(error.to_string().contains("does not match its feature level"), "{error}");
+fn a_form_of_the_hash_needs_its_feature_level() {
+    let head = [&MAGIC[..], &[FORMAT_LEVELED]].concat();
+    let (old, new) = (Some(HashForm::Sha256), Some(HashForm::Xxh3));
+    for (feature_level, hash_form, form) in
+        [(3, 0, old), (3, 2, None), (4, 0, old), (4, 2, new), (4, 3, None)]
+    {
+        let header = wire::SnapshotHeader { feature_level, hash_form, ..Default::default() };
+        let read = checked_header(&head, &header.encode_to_vec()).ok();
+        assert_eq!(read.map(|(_, checksum)| checksum.form()), form, "{feature_level} {hash_form}");
+    }
 }
 
 #[test]

@@ -8,10 +8,9 @@ use std::io::{self, Write};
 use bytes::{Buf as _, Bytes, BytesMut};
 use mvcc::records::StateHasher;
 use mvcc::{Checksum, HashForm};
-use prost::Message as _;
 use proto::store as wire;
 
-use super::{CHECKSUM, HEAD, check_head, check_header, invalid, meta_of};
+use super::{CHECKSUM, HEAD, check_head, checked_header, invalid, meta_of};
 use crate::replica::convert::damaged;
 use crate::replica::types::SnapshotMeta;
 
@@ -24,7 +23,7 @@ pub(crate) struct Verifier {
     /// The received bytes of the current part.
     pending: BytesMut,
     next: Section,
-    /// It and `state_hash` are replaced once the format is known.
+    /// It and `state_hash` are replaced once the header has named their form.
     hash: Checksum,
     /// Magic and format version.
     head: Bytes,
@@ -78,15 +77,14 @@ impl Verifier {
     fn step(&mut self) -> io::Result<bool> {
         self.next = match self.next {
             Section::Magic if self.pending.len() >= HEAD => {
-                let form = check_head(&self.pending[..HEAD])?;
-                (self.hash, self.state_hash) = (Checksum::new(form), StateHasher::new(form));
                 self.head = self.hashed(HEAD);
+                check_head(&self.head)?;
                 Section::Header
             }
             Section::Header => {
                 let Some(record) = self.record()? else { return Ok(false) };
-                self.header = wire::SnapshotHeader::decode(record).map_err(invalid)?;
-                check_header(&self.head, &self.header)?;
+                (self.header, self.hash) = checked_header(&self.head, &record)?;
+                self.state_hash = StateHasher::new(self.hash.form());
                 Section::Entries
             }
             Section::Entries if self.entries == self.header.entries => {
