@@ -5,58 +5,18 @@
 //! Upstream: `k8s.io/apimachinery/pkg/util/validation/field`.
 
 mod errors;
+mod path;
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use json_tree::Value;
-use schema::budget::{self, Size};
+use schema::budget::Size;
 
-pub use errors::Errors;
+pub use errors::{Errors, IntoIter};
+pub use path::Path;
 pub(crate) use schema::go::is_printable;
 pub use schema::go::{json as go_json, quote};
-
-/// The path of a value in an object, such as `spec.ports[0].name`. A very long path is abridged.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Path(String);
-
-impl Path {
-    /// A path of one or more dotted names.
-    pub fn new(name: &str) -> Path {
-        Path(budget::path(name.to_owned()))
-    }
-
-    /// The path of the object itself. Its children are printed without a leading dot.
-    pub fn root() -> Path {
-        Path(String::new())
-    }
-
-    /// A field below this one.
-    pub fn child(&self, name: &str) -> Path {
-        if self.0.is_empty() { Path::new(name) } else { Path(budget::path(format!("{}.{name}", self.0))) }
-    }
-
-    /// An element of a list.
-    pub fn index(&self, index: usize) -> Path {
-        Path(format!("{}[{index}]", self.0))
-    }
-
-    /// An entry of a map.
-    pub fn key(&self, key: &str) -> Path {
-        Path(budget::path(format!("{}[{key}]", self.0)))
-    }
-
-    /// The path as text.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for Path {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// The type of a field error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -275,8 +235,9 @@ pub fn summary(errors: &[Error]) -> String {
     }
 }
 
+#[cold]
 fn error(ty: ErrorType, field: &Path, bad_value: BadValue, detail: impl Into<String>) -> Error {
-    Error { ty, field: field.0.clone(), bad_value, detail: detail.into() }
+    Error { ty, field: field.text(), bad_value, detail: detail.into() }
 }
 
 /// The value names something that does not exist.
@@ -300,12 +261,17 @@ pub fn invalid(field: &Path, value: impl Into<BadValue>, detail: impl Into<Strin
 }
 
 /// Returns one error for each text about a value, as the checks in [`crate::names`] return them.
+#[inline]
 pub(crate) fn invalid_each(
     path: &Path,
     value: &str,
     texts: impl IntoIterator<Item = impl Into<String>>,
 ) -> Errors {
-    texts.into_iter().map(|text| invalid(path, value, text)).collect()
+    let texts = texts.into_iter();
+    if texts.size_hint().1 == Some(0) {
+        return Errors::new();
+    }
+    texts.map(|text| invalid(path, value, text)).collect()
 }
 
 /// The value is not one of `supported`, which are printed in the given order.
@@ -352,14 +318,6 @@ mod tests {
 
     fn check(error: Error, text: &str) {
         assert_eq!(error.to_string(), text);
-    }
-
-    #[test]
-    fn paths_print_names_indexes_and_keys() {
-        let path = Path::new("spec").child("ports").index(2).child("name");
-        assert_eq!(path.as_str(), "spec.ports[2].name");
-        assert_eq!(Path::new("data").key("a/b").as_str(), "data[a/b]");
-        assert_eq!(Path::root().child("spec").as_str(), "spec");
     }
 
     #[test]

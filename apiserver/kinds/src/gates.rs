@@ -5,7 +5,8 @@
 use json_tree::Value;
 
 use crate::Resource;
-use crate::tree::{at, at_mut, remove, set_default};
+use crate::members::{change_at, shares};
+use crate::tree::{at, remove, set_default};
 
 /// The enabled gates. All are off by default, as in upstream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -61,7 +62,11 @@ impl Gates {
         const UNAVAILABLE: &str = "spec.updateStrategy.rollingUpdate.maxUnavailable";
         let had = |path: &str| old.is_some_and(|old| at(old, path).is_some());
         let names = (resource.group.as_str(), resource.plural.as_str());
-        if let Some(path) = scheduling_group(names).filter(|path| !self.pod_groups && !had(path)) {
+        let Some(path) = scheduling_group(names) else { return };
+        if old.is_some_and(|old| shares(new, old, "spec")) {
+            return;
+        }
+        if !self.pod_groups && (at(new, path).is_none() || !had(path)) {
             remove(new, path);
         }
         if names != ("apps", "statefulsets") {
@@ -72,8 +77,8 @@ impl Gates {
         }
         // A set from before the gate stays as it is, so that a change of its labels is no change of its specification.
         let is_older = had(UPDATE) && !had(UNAVAILABLE);
-        if let Some(update) = at_mut(new, UPDATE).filter(|_| self.max_unavailable && !is_older) {
-            set_default(update, "maxUnavailable", 1);
+        if self.max_unavailable && !is_older {
+            change_at(new, UPDATE, |update| set_default(update, "maxUnavailable", 1));
         }
     }
 }

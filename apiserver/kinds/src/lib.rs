@@ -15,6 +15,7 @@ mod domain_path;
 mod driver;
 pub mod field;
 pub mod gates;
+mod members;
 pub mod meta;
 pub mod names;
 pub mod network;
@@ -75,6 +76,11 @@ pub trait Strategy: Send + Sync {
 
     /// Sets the defaults that depend on other fields. It runs after the static defaults of the schema, on writes and on reads.
     fn default(&self, _obj: &mut Tree) {}
+
+    /// Like [`Self::default`], for an update of the status. A kind that then restores the spec may leave out its defaults.
+    fn default_status(&self, obj: &mut Tree) {
+        self.default(obj);
+    }
 
     /// Sets the defaults that depend on the result of the preparation. Upstream sets them when it reads the stored object.
     fn settle(&self, _obj: &mut Tree) {}

@@ -4,14 +4,19 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/api/validation`, `k8s.io/apimachinery/pkg/apis/meta/v1/validation`.
 
+mod valid;
+
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use json_tree::Value;
+use json_tree::{Map, Value};
 
 use crate::field::{self, BadValue, Error, Errors, Path};
+use crate::members::{Member, members, only_if};
 use crate::names::{NameRule, label_rule, label_value, qualified_name};
-use crate::tree::{at, bool_at, carry_over, entries_at, int_at, list_at, same_at, set, str_at, strings_at};
+use crate::tree::{at, bool_at, carry_over, int_at, list_at, map_at, same, same_at, set, str_at};
+
+pub(crate) use valid::with_accepted;
 
 /// Maximum total size of all annotation keys and values of an object.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
@@ -34,12 +39,51 @@ pub(crate) const IMMUTABLE: &str = "field is immutable";
 /// The error text for a negative number.
 pub(crate) const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
+members! {
+    /// The metadata of an object.
+    pub(crate) struct Metadata {
+        annotations: "annotations",
+        created: "creationTimestamp",
+        deleted: "deletionTimestamp",
+        finalizers: "finalizers",
+        generate_name: "generateName",
+        generation: "generation",
+        grace: "deletionGracePeriodSeconds",
+        labels: "labels",
+        managed_fields: "managedFields",
+        name: "name",
+        namespace: "namespace",
+        owners: "ownerReferences",
+        resource_version: "resourceVersion",
+        uid: "uid",
+    }
+}
+
+members! {
+    struct Owner {
+        api_version: "apiVersion",
+        controller: "controller",
+        kind: "kind",
+        name: "name",
+        uid: "uid",
+    }
+}
+
+members! {
+    struct ManagedEntry {
+        fields_type: "fieldsType",
+        manager: "manager",
+        operation: "operation",
+        subresource: "subresource",
+    }
+}
+
 /// Validates the metadata of a new object by the rules of the built-in groups, which require qualified
 /// finalizer names.
 pub fn validate(obj: &Value, namespaced: bool, name_rule: NameRule) -> Errors {
     let mut errors = validate_plain(obj, namespaced, name_rule);
     let path = Path::new("metadata.finalizers");
-    let finalizers = strings_at(obj, "metadata.finalizers").into_iter().enumerate();
+    let finalizers = list_at(obj, "metadata.finalizers").iter().filter_map(Value::as_str).enumerate();
     errors.extend(finalizers.filter_map(|(index, name)| validate_legacy_finalizer(name, &path.index(index))));
     errors
 }
@@ -60,27 +104,35 @@ pub(crate) fn validate_plain(obj: &Value, namespaced: bool, name_rule: NameRule)
 
 /// Like [`validate_plain`], for metadata at another path.
 pub(crate) fn validate_at(obj: &Value, path: &str, namespaced: bool, name_rule: NameRule) -> Errors {
-    let empty = Value::Null;
-    let meta = at(obj, path).unwrap_or(&empty);
-    let path = Path::new(path);
-
-    let mut errors = validate_names(meta, &path, name_rule);
-    errors.extend(validate_namespace(meta, &path, namespaced));
-    let generation = int_at(meta, "generation").unwrap_or(0);
-    if generation < 0 {
-        errors.push(field::invalid(&path.child("generation"), generation, NOT_NEGATIVE));
-    }
-    errors.extend(validate_labels(meta, "labels", &path.child("labels")));
-    errors.extend(validate_annotations(meta, &path.child("annotations")));
-    errors.extend(validate_owners(meta, &path.child("ownerReferences")));
-    errors.extend(validate_finalizers(meta, &path.child("finalizers")));
-    errors.extend(validate_managed_fields(meta, &path.child("managedFields")));
+    let meta = at(obj, path).unwrap_or(&Value::Null);
+    let (has, path) = (Metadata::of(meta), Path::new(path));
+    let mut errors = validate_names(&has, &path, name_rule);
+    errors.extend(validate_namespace(has.namespace.text(), &path, namespaced));
+    errors.extend(only_if(!valid::is_accepted(meta), || validate_content(&has, &path)));
     errors
 }
 
-fn validate_names(meta: &Value, path: &Path, name_rule: NameRule) -> Errors {
+fn validate_content(has: &Metadata<'_>, path: &Path) -> Errors {
     let mut errors = Errors::new();
-    let (name, generate_name) = (str_at(meta, "name"), str_at(meta, "generateName"));
+    if has.generation.int() < 0 {
+        errors.push(field::invalid(&path.child("generation"), has.generation.int(), NOT_NEGATIVE));
+    }
+    errors.extend(validate_labels_and_owners(has, path));
+    errors.extend(validate_finalizers(has.finalizers, &path.child("finalizers")));
+    errors.extend(validate_managed_fields(has.managed_fields.items(), &path.child("managedFields")));
+    errors
+}
+
+fn validate_labels_and_owners(has: &Metadata<'_>, path: &Path) -> Errors {
+    let mut errors = label_errors(has.labels.map(), &path.child("labels"));
+    errors.extend(annotation_errors(has.annotations.map(), &path.child("annotations")));
+    errors.extend(validate_owners(has.owners.items(), &path.child("ownerReferences")));
+    errors
+}
+
+fn validate_names(has: &Metadata<'_>, path: &Path, name_rule: NameRule) -> Errors {
+    let mut errors = Errors::new();
+    let (name, generate_name) = (has.name.text(), has.generate_name.text());
     if !generate_name.is_empty() {
         let at = path.child("generateName");
         errors.extend(field::invalid_each(&at, generate_name, name_rule(generate_name, true)));
@@ -94,8 +146,8 @@ fn validate_names(meta: &Value, path: &Path, name_rule: NameRule) -> Errors {
     errors
 }
 
-fn validate_namespace(meta: &Value, path: &Path, namespaced: bool) -> Errors {
-    let (namespace, path) = (str_at(meta, "namespace"), path.child("namespace"));
+fn validate_namespace(namespace: &str, path: &Path, namespaced: bool) -> Errors {
+    let path = path.child("namespace");
     match (namespaced, namespace.is_empty()) {
         (true, true) => field::required(&path, "").into(),
         (true, false) => field::invalid_each(&path, namespace, label_rule(namespace, false)),
@@ -106,8 +158,14 @@ fn validate_namespace(meta: &Value, path: &Path, namespaced: bool) -> Errors {
 
 /// Validates the label map at `name` of `parent`.
 pub(crate) fn validate_labels(parent: &Value, name: &str, path: &Path) -> Errors {
+    label_errors(map_at(parent, name), path)
+}
+
+fn label_errors(labels: Option<&Map>, path: &Path) -> Errors {
     let mut errors = Errors::new();
-    for (key, value) in entries_at(parent, name) {
+    let Some(labels) = labels else { return errors };
+    for (key, value) in labels {
+        let value = value.as_str().unwrap_or("");
         errors.extend(validate_label_name(key, path));
         errors.extend(field::invalid_each(path, value, label_value(value)));
     }
@@ -121,11 +179,18 @@ pub(crate) fn validate_label_name(key: &str, path: &Path) -> Errors {
 
 /// Validates the annotations of `meta`.
 pub(crate) fn validate_annotations(meta: &Value, path: &Path) -> Errors {
-    let mut errors = Errors::new();
-    let mut bytes = 0;
-    for (key, value) in entries_at(meta, "annotations") {
-        bytes += key.len() + value.len();
-        errors.extend(field::invalid_each(path, key, qualified_name(&key.to_lowercase())));
+    annotation_errors(map_at(meta, "annotations"), path)
+}
+
+fn annotation_errors(annotations: Option<&Map>, path: &Path) -> Errors {
+    let (mut errors, mut bytes) = (Errors::new(), 0);
+    let Some(annotations) = annotations else { return errors };
+    for (key, value) in annotations {
+        bytes += key.len() + value.as_str().map_or(0, str::len);
+        // A key that is valid as it is, is also valid in lower case.
+        if !qualified_name(key).is_empty() {
+            errors.extend(field::invalid_each(path, key, qualified_name(&key.to_lowercase())));
+        }
     }
     if bytes > ANNOTATIONS_BYTES_MAX {
         errors.push(field::too_long(path, ANNOTATIONS_BYTES_MAX));
@@ -133,46 +198,44 @@ pub(crate) fn validate_annotations(meta: &Value, path: &Path) -> Errors {
     errors
 }
 
-fn validate_owners(meta: &Value, path: &Path) -> Errors {
+fn validate_owners(owners: &[Value], path: &Path) -> Errors {
     let mut errors = Errors::new();
-    let mut controller: Option<String> = None;
-    for owner in list_at(meta, "ownerReferences") {
-        errors.extend(validate_owner(owner, path));
-        if bool_at(owner, "controller") != Some(true) {
+    let mut controller = None;
+    for owner in owners {
+        let has = Owner::of(owner);
+        errors.extend(validate_owner(owner, &has, path));
+        if !has.controller.is_true() {
             continue;
         }
-        let name = format!("{}/{}", str_at(owner, "kind"), str_at(owner, "name"));
-        match &controller {
+        let (kind, name) = (has.kind.text(), has.name.text());
+        match controller {
             _ if errors.is_full() => break,
-            Some(first) => {
+            Some((first_kind, first)) => {
                 let text = format!(
-                    "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {name}"
+                    "Only one reference can have Controller set to true. Found \"true\" in references for {first_kind}/{first} and {kind}/{name}"
                 );
-                errors.push(field::invalid(path, print_owners(list_at(meta, "ownerReferences")), text));
+                errors.push(field::invalid(path, print_owners(owners), text));
             }
-            None => controller = Some(name),
+            None => controller = Some((kind, name)),
         }
     }
     errors
 }
 
-fn validate_owner(owner: &Value, path: &Path) -> Errors {
+fn validate_owner(owner: &Value, has: &Owner<'_>, path: &Path) -> Errors {
     let mut errors = Errors::new();
-    let api_version = str_at(owner, "apiVersion");
+    let api_version = has.api_version.text();
     // Either `group/version` or `version`. With more than one slash, upstream reads no version.
-    let version = match api_version.split('/').collect::<Vec<_>>().as_slice() {
-        [version] | [_, version] => *version,
-        _ => "",
-    };
-    if version.is_empty() {
+    let slashes = api_version.bytes().filter(|byte| *byte == b'/').count();
+    if api_version.is_empty() || api_version.ends_with('/') || slashes > 1 {
         errors.push(field::invalid(&path.child("apiVersion"), api_version, "version must not be empty"));
     }
-    for name in ["kind", "name", "uid"] {
-        if str_at(owner, name).is_empty() {
+    for (name, member) in [("kind", has.kind), ("name", has.name), ("uid", has.uid)] {
+        if member.text().is_empty() {
             errors.push(field::invalid(&path.child(name), "", "must not be empty"));
         }
     }
-    if api_version == "v1" && str_at(owner, "kind") == "Event" {
+    if api_version == "v1" && has.kind.text() == "Event" {
         let text = "/v1, Kind=Event is disallowed from being an owner";
         errors.push(field::invalid(path, BadValue::Printed(print_owner(owner)), text));
     }
@@ -198,33 +261,35 @@ fn print_owners(owners: &[Value]) -> BadValue {
     BadValue::Printed(format!("[{}]", owners.join(",")))
 }
 
-fn validate_finalizers(meta: &Value, path: &Path) -> Errors {
-    let finalizers = strings_at(meta, "finalizers");
-    let mut errors = Errors::new();
-    for finalizer in &finalizers {
+fn validate_finalizers(finalizers: Member<'_>, path: &Path) -> Errors {
+    let (mut errors, mut orphans, mut waits) = (Errors::new(), false, false);
+    for finalizer in finalizers.items().iter().filter_map(Value::as_str) {
         errors.extend(validate_label_name(finalizer, path));
+        orphans |= finalizer == ORPHAN;
+        waits |= finalizer == FOREGROUND;
     }
-    if finalizers.contains(&ORPHAN) && finalizers.contains(&FOREGROUND) {
+    if orphans && waits {
         let text = "finalizer orphan and foregroundDeletion cannot be both set";
-        errors.push(field::invalid(path, at(meta, "finalizers"), text));
+        errors.push(field::invalid(path, finalizers.0, text));
     }
     errors
 }
 
-fn validate_managed_fields(meta: &Value, path: &Path) -> Errors {
+/// The sets of fields are not read.
+fn validate_managed_fields(entries: &[Value], path: &Path) -> Errors {
     let mut errors = Errors::new();
-    for (index, entry) in list_at(meta, "managedFields").iter().enumerate() {
+    for (index, entry) in entries.iter().map(ManagedEntry::of).enumerate() {
         let path = path.index(index);
-        let operation = str_at(entry, "operation");
+        let operation = entry.operation.text();
         if operation != "Apply" && operation != "Update" {
             errors.push(field::invalid(&path.child("operation"), operation, "must be `Apply` or `Update`"));
         }
-        let fields_type = str_at(entry, "fieldsType");
+        let fields_type = entry.fields_type.text();
         if !fields_type.is_empty() && fields_type != "FieldsV1" {
             errors.push(field::invalid(&path.child("fieldsType"), fields_type, "must be `FieldsV1`"));
         }
-        errors.extend(validate_field_manager(str_at(entry, "manager"), &path.child("manager")));
-        if str_at(entry, "subresource").len() > MANAGED_SUBRESOURCE_BYTES_MAX {
+        errors.extend(validate_field_manager(entry.manager.text(), &path.child("manager")));
+        if entry.subresource.text().len() > MANAGED_SUBRESOURCE_BYTES_MAX {
             errors.push(field::too_long(&path.child("subresource"), MANAGED_SUBRESOURCE_BYTES_MAX));
         }
     }
@@ -236,6 +301,9 @@ pub(crate) fn validate_field_manager(manager: &str, path: &Path) -> Errors {
     let mut errors = Errors::new();
     if manager.len() > FIELD_MANAGER_BYTES_MAX {
         errors.push(field::too_long(path, FIELD_MANAGER_BYTES_MAX));
+    }
+    if manager.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return errors;
     }
     for (position, character) in manager.char_indices() {
         if !field::is_printable(character) {
@@ -284,42 +352,72 @@ fn without_repeated_owners(obj: &mut Value, when: &str) -> Option<String> {
 
 /// Validates replacing the metadata of `old` by that of `new`.
 pub fn validate_update(new: &Value, old: &Value) -> Errors {
-    let path = Path::new("metadata");
-    let mut errors = Errors::new();
-    if at(old, "metadata.deletionTimestamp").is_some() {
-        errors.extend(validate_no_new_finalizers(new, old, &path.child("finalizers")));
+    let (new, old) = (&new["metadata"], &old["metadata"]);
+    only_if(!valid::is_accepted_update(new, old), || {
+        let (has, path) = (Metadata::of(new), Path::new("metadata"));
+        let mut errors = validate_changes(&has, &Metadata::of(old), &path);
+        errors.extend(validate_labels_and_owners(&has, &path));
+        errors.extend(validate_managed_fields(has.managed_fields.items(), &path.child("managedFields")));
+        errors
+    })
+}
+
+/// The errors of [`validate_plain`], followed by those of [`validate_update`].
+pub(crate) fn validate_plain_update(
+    new: &Value,
+    old: &Value,
+    namespaced: bool,
+    name_rule: NameRule,
+) -> Errors {
+    let (has, path) = (Metadata::of(&new["metadata"]), Path::new("metadata"));
+    let mut errors = validate_names(&has, &path, name_rule);
+    errors.extend(validate_namespace(has.namespace.text(), &path, namespaced));
+    errors.extend(validate_content(&has, &path));
+    if errors.is_empty() {
+        return validate_changes(&has, &Metadata::of(&old["metadata"]), &path);
     }
-    if str_at(new, "metadata.resourceVersion").is_empty() {
-        errors.push(field::invalid(&path.child("resourceVersion"), "", "must be specified for an update"));
-    }
-    let generation = int_at(new, "metadata.generation").unwrap_or(0);
-    if generation < int_at(old, "metadata.generation").unwrap_or(0) {
-        errors.push(field::invalid(&path.child("generation"), generation, "must not be decremented"));
-    }
-    for name in ["name", "namespace", "uid"] {
-        let value = str_at(new, &format!("metadata.{name}"));
-        if value != str_at(old, &format!("metadata.{name}")) {
-            errors.push(field::invalid(&path.child(name), value, IMMUTABLE));
-        }
-    }
-    for name in ["creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
-        errors.extend(validate_immutable(new, old, &format!("metadata.{name}")));
-    }
-    let empty = Value::Null;
-    let meta = at(new, "metadata").unwrap_or(&empty);
-    errors.extend(validate_labels(meta, "labels", &path.child("labels")));
-    errors.extend(validate_annotations(meta, &path.child("annotations")));
-    errors.extend(validate_owners(meta, &path.child("ownerReferences")));
-    errors.extend(validate_managed_fields(meta, &path.child("managedFields")));
+    errors.extend(validate_update(new, old));
     errors
 }
 
-fn validate_no_new_finalizers(new: &Value, old: &Value, path: &Path) -> Errors {
-    let before = BTreeSet::from_iter(strings_at(old, "metadata.finalizers"));
-    let mut extra: Vec<&str> = strings_at(new, "metadata.finalizers")
-        .into_iter()
-        .filter(|finalizer| !before.contains(finalizer))
-        .collect();
+fn validate_changes(new: &Metadata<'_>, old: &Metadata<'_>, path: &Path) -> Errors {
+    let mut errors = Errors::new();
+    if old.deleted.is_set() {
+        errors.extend(validate_no_new_finalizers(new.finalizers, old.finalizers, &path.child("finalizers")));
+    }
+    if new.resource_version.text().is_empty() {
+        errors.push(field::invalid(&path.child("resourceVersion"), "", "must be specified for an update"));
+    }
+    if new.generation.int() < old.generation.int() {
+        errors.push(field::invalid(
+            &path.child("generation"),
+            new.generation.int(),
+            "must not be decremented",
+        ));
+    }
+    for (name, new, old) in
+        [("name", new.name, old.name), ("namespace", new.namespace, old.namespace), ("uid", new.uid, old.uid)]
+    {
+        if new.text() != old.text() {
+            errors.push(field::invalid(&path.child(name), new.text(), IMMUTABLE));
+        }
+    }
+    for (name, new, old) in [
+        ("creationTimestamp", new.created, old.created),
+        ("deletionTimestamp", new.deleted, old.deleted),
+        ("deletionGracePeriodSeconds", new.grace, old.grace),
+    ] {
+        if new != old && !same(new.0, old.0) {
+            errors.push(field::invalid(&path.child(name), new.0, IMMUTABLE));
+        }
+    }
+    errors
+}
+
+fn validate_no_new_finalizers(new: Member<'_>, old: Member<'_>, path: &Path) -> Errors {
+    let before: BTreeSet<&str> = old.items().iter().filter_map(Value::as_str).collect();
+    let names = new.items().iter().filter_map(Value::as_str);
+    let mut extra: Vec<&str> = names.filter(|finalizer| !before.contains(finalizer)).collect();
     if extra.is_empty() {
         return Errors::new();
     }
@@ -415,8 +513,9 @@ pub fn generation(obj: &Value) -> i64 {
 
 /// Restores from `old` the metadata that a status update of some kinds may not change.
 pub(crate) fn keep_for_status(new: &mut Value, old: &Value) {
-    for name in ["labels", "annotations", "finalizers", "ownerReferences"] {
-        carry_over(new, old, &format!("metadata.{name}"));
+    for path in ["metadata.labels", "metadata.annotations", "metadata.finalizers", "metadata.ownerReferences"]
+    {
+        carry_over(new, old, path);
     }
 }
 
@@ -440,71 +539,4 @@ pub fn next(generation: i64) -> i64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use json_tree::json;
-
-    use super::*;
-    use crate::names::subdomain_rule;
-
-    fn check(meta: Value, texts: &[&str]) {
-        let errors: Vec<String> =
-            validate(&json!({"metadata": meta}), true, subdomain_rule).iter().map(Error::to_string).collect();
-        assert_eq!(errors, texts);
-    }
-
-    #[test]
-    fn new_metadata() {
-        check(json!({"name": "a", "namespace": "b"}), &[]);
-        check(
-            json!({}),
-            &[
-                "metadata.name: Required value: name or generateName is required",
-                "metadata.namespace: Required value",
-            ],
-        );
-        check(
-            json!({"name": "a", "namespace": "b", "generation": -1}),
-            &["metadata.generation: Invalid value: -1: must be greater than or equal to 0"],
-        );
-        check(
-            json!({"name": "a", "namespace": "b", "finalizers": ["orphan", "foregroundDeletion"]}),
-            &[
-                "metadata.finalizers: Invalid value: [\"orphan\",\"foregroundDeletion\"]: finalizer orphan and foregroundDeletion cannot be both set",
-            ],
-        );
-        check(
-            json!({"name": "a", "namespace": "b", "ownerReferences": [{"apiVersion": "v1", "kind": "Event", "name": "e", "uid": "u"}]}),
-            &[
-                r#"metadata.ownerReferences: Invalid value: {"apiVersion":"v1","kind":"Event","name":"e","uid":"u"}: /v1, Kind=Event is disallowed from being an owner"#,
-            ],
-        );
-        check(
-            json!({"name": "a", "namespace": "b", "managedFields": [{"operation": "Eat", "fieldsType": "X"}]}),
-            &[
-                "metadata.managedFields[0].operation: Invalid value: \"Eat\": must be `Apply` or `Update`",
-                "metadata.managedFields[0].fieldsType: Invalid value: \"X\": must be `FieldsV1`",
-            ],
-        );
-    }
-
-    #[test]
-    fn updated_metadata() {
-        let old = json!({"metadata": {"name": "a", "uid": "1", "deletionTimestamp": "2024-01-01T00:00:00Z"}});
-        let mut new = old.clone();
-        new["metadata"]["finalizers"] = json!(["x/y"]);
-        new["metadata"]["uid"] = json!("2");
-        let errors: Vec<String> = validate_update(&new, &old).iter().map(Error::to_string).collect();
-        assert_eq!(
-            errors,
-            [
-                "metadata.finalizers: Forbidden: no new finalizers can be added if the object is being deleted, found new finalizers []string{\"x/y\"}",
-                "metadata.resourceVersion: Invalid value: \"\": must be specified for an update",
-                "metadata.uid: Invalid value: \"2\": field is immutable",
-            ]
-        );
-        assert_eq!(
-            missing_resource_version().to_string(),
-            "metadata.resourceVersion: Invalid value: 0: must be specified for an update"
-        );
-    }
-}
+mod tests;

@@ -5,6 +5,10 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/util/validation`, `k8s.io/apimachinery/pkg/api/validate/content`.
 
+use std::borrow::Cow;
+
+use schema::selectors::names::{is_dns_label as is_label, is_subdomain};
+
 /// Checks of label keys and label values, shared with selectors.
 pub use schema::selectors::names::{key_problems as qualified_name, value_problems as label_value};
 
@@ -81,7 +85,7 @@ pub(crate) fn config_key(value: &str) -> Vec<String> {
     if value.len() > 253 {
         errors.push(max_characters(253));
     }
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     if value.is_empty() || !value.bytes().all(allowed) {
         errors.push(pattern(CONFIG_KEY_TEXT, CONFIG_KEY, &["key.name", "KEY_NAME", "key-name"]));
     }
@@ -131,7 +135,7 @@ pub(crate) fn port_name(name: &str) -> Vec<String> {
     if !name.bytes().any(|byte| byte.is_ascii_lowercase()) {
         errors.push("must contain at least one letter (a-z)".to_owned());
     }
-    if name.contains("--") {
+    if name.as_bytes().windows(2).any(|pair| pair == b"--") {
         errors.push("must not contain consecutive hyphens".to_owned());
     }
     if name.starts_with('-') || name.ends_with('-') {
@@ -171,10 +175,10 @@ pub(crate) fn subdomain_rule(name: &str, prefix: bool) -> Vec<String> {
 
 /// [`NameRule`] for subdomains, for kinds whose error text counts bytes instead of characters.
 pub(crate) fn long_name_rule(name: &str, prefix: bool) -> Vec<String> {
-    let characters = max_characters(SUBDOMAIN_BYTES_MAX);
+    let characters = || max_characters(SUBDOMAIN_BYTES_MAX);
     let bytes = || format!("must be no more than {SUBDOMAIN_BYTES_MAX} bytes");
     let texts = subdomain_rule(name, prefix).into_iter();
-    texts.map(|text| if text == characters { bytes() } else { text }).collect()
+    texts.map(|text| if text == characters() { bytes() } else { text }).collect()
 }
 
 /// [`NameRule`] for labels.
@@ -187,6 +191,9 @@ pub(crate) fn path_segment_rule(name: &str, prefix: bool) -> Vec<String> {
     if !prefix && (name == "." || name == "..") {
         return vec![format!("may not be '{name}'")];
     }
+    if !name.bytes().any(|byte| matches!(byte, b'/' | b'%')) {
+        return Vec::new();
+    }
     ["/", "%"]
         .iter()
         .filter(|part| name.contains(**part))
@@ -195,15 +202,15 @@ pub(crate) fn path_segment_rule(name: &str, prefix: bool) -> Vec<String> {
 }
 
 /// Replaces a trailing dash of a prefix by a letter, because the generated suffix will follow it.
-fn masked(name: &str, prefix: bool) -> String {
+fn masked(name: &str, prefix: bool) -> Cow<'_, str> {
     match name.strip_suffix('-') {
         // As upstream, this replaces the last two characters by one. `a--` is therefore a valid prefix and
         // `-` is not.
         Some(rest) if prefix && !rest.is_empty() => {
             let kept = rest.char_indices().next_back().map_or("", |(last, _)| &rest[..last]);
-            format!("{kept}a")
+            format!("{kept}a").into()
         }
-        _ => name.to_owned(),
+        _ => name.into(),
     }
 }
 
@@ -224,15 +231,6 @@ pub(crate) fn inclusive_range(low: i64, high: i64) -> String {
 /// The error text for a value with too many characters.
 pub(crate) fn max_characters(max: usize) -> String {
     format!("must be no more than {max} characters")
-}
-
-fn is_label(value: &str) -> bool {
-    let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    !value.is_empty() && value.bytes().all(inner) && !value.starts_with('-') && !value.ends_with('-')
-}
-
-fn is_subdomain(value: &str) -> bool {
-    value.split('.').all(is_label)
 }
 
 #[cfg(test)]

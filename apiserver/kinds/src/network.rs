@@ -6,7 +6,7 @@
 //! Upstream: `k8s.io/apimachinery/pkg/util/validation`.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use json_tree::Value;
 use values::cidr::{IpNet, parse_address_sloppy, parse_sloppy};
@@ -37,6 +37,9 @@ pub(crate) enum Strictness {
 }
 
 fn parse_ip(path: &Path, value: &str, strictness: Strictness) -> (Option<IpAddr>, Errors) {
+    if let Ok(ip) = value.parse::<Ipv4Addr>() {
+        return (Some(ip.into()), Errors::new());
+    }
     let Some(ip) = parse_address_sloppy(value) else {
         return (None, field::invalid(path, value, IP_TEXT).into());
     };
@@ -124,24 +127,27 @@ pub(crate) fn validate_endpoint_ip(path: &Path, value: &str) -> Errors {
     let Some(ip) = parse_address_sloppy(value) else {
         return field::invalid(path, value, "must be a valid IP address").into();
     };
+    validate_endpoint_range(path, value, ip)
+}
+
+/// Like [`validate_endpoint_ip`], for the address `ip` that was parsed from `value`.
+pub(crate) fn validate_endpoint_range(path: &Path, value: &str, ip: IpAddr) -> Errors {
     let (link_local, link_local_multicast) = match ip {
         IpAddr::V4(ip) => (ip.is_link_local(), ip.octets()[..3] == [224, 0, 0]),
         IpAddr::V6(ip) => (ip.is_unicast_link_local(), ip.segments()[0] & 0xff0f == 0xff02),
     };
-    let rules = [
-        (ip.is_unspecified(), format!("may not be unspecified ({value})")),
-        (ip.is_loopback(), "may not be in the loopback range (127.0.0.0/8, ::1/128)".to_owned()),
-        (link_local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)".to_owned()),
-        (
-            link_local_multicast,
-            "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)".to_owned(),
-        ),
-    ];
-    rules
-        .into_iter()
-        .filter(|(broken, _)| *broken)
-        .map(|(_, text)| field::invalid(path, value, text))
-        .collect()
+    let text = if ip.is_unspecified() {
+        &format!("may not be unspecified ({value})")
+    } else if ip.is_loopback() {
+        "may not be in the loopback range (127.0.0.0/8, ::1/128)"
+    } else if link_local {
+        "may not be in the link-local range (169.254.0.0/16, fe80::/10)"
+    } else if link_local_multicast {
+        "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)"
+    } else {
+        return Errors::new();
+    };
+    field::invalid(path, value, text).into()
 }
 
 /// Validates a port that is given as a number or a name. An absent port is the number 0.
@@ -157,7 +163,6 @@ pub(crate) fn validate_port(port: Option<&Value>, path: &Path) -> Errors {
 
 /// The warning for an address that is not in the canonical notation.
 pub(crate) fn ip_warning(path: &Path, value: &str) -> Option<String> {
-    let ip = parse_address_sloppy(value)?;
     match value.parse::<IpAddr>() {
         Ok(IpAddr::V4(_)) => None,
         Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_none() => {
@@ -167,7 +172,8 @@ pub(crate) fn ip_warning(path: &Path, value: &str) -> Option<String> {
                 )
             })
         }
-        _ => Some(format!("{path}: non-standard IP address \"{value}\" is invalid: use \"{ip}\"")),
+        _ => parse_address_sloppy(value)
+            .map(|ip| format!("{path}: non-standard IP address \"{value}\" is invalid: use \"{ip}\"")),
     }
 }
 

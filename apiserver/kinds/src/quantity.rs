@@ -13,6 +13,18 @@ pub(crate) fn of(value: &Value) -> Quantity {
 /// The format of plain numbers.
 pub(crate) const DECIMAL: schema::quantity::Format = schema::quantity::Format::DecimalSi;
 
+/// Whether the notation alone shows that a value is a whole number, as that of `64Mi` does.
+pub(crate) fn is_plainly_whole(value: &Value) -> bool {
+    is_plainly_milli(value) && value.as_str().is_some_and(|text| !text.ends_with('m'))
+}
+
+/// Whether the notation alone shows that a value is a whole number of thousandths, as that of `100m` does.
+pub(crate) fn is_plainly_milli(value: &Value) -> bool {
+    let is_plain =
+        |byte: u8| byte.is_ascii_digit() || matches!(byte, b'm' | b'k' | b'K' | b'M' | b'G' | b'T' | b'i');
+    value.as_str().is_some_and(|text| text.bytes().all(is_plain))
+}
+
 /// The amount rounded up to a whole number.
 pub(crate) fn rounded_to_whole(quantity: &Quantity) -> Quantity {
     if is_whole(quantity) { quantity.clone() } else { Quantity::new(quantity.value(), quantity.format()) }
@@ -77,5 +89,31 @@ mod tests {
             assert_eq!(rounded_to_whole(&quantity), quantity, "{text}");
         }
         assert!(!is_whole(&of(&json!("10000000000000000.5"))));
+    }
+
+    #[test]
+    fn a_plain_notation_needs_no_rounding() {
+        let numbers = [
+            "",
+            "0",
+            "1",
+            "1500",
+            "-1",
+            "1.5",
+            "0.0001",
+            "1e-4",
+            "9223372036854775807",
+            "99999999999999999999999",
+        ];
+        let suffixes =
+            ["", "n", "u", "m", "k", "Ki", "M", "Mi", "Gi", "T", "Ti", "E", "Ei", "mi", "mm", "m1"];
+        let values =
+            numbers.iter().flat_map(|number| suffixes.map(|suffix| Value::from(format!("{number}{suffix}"))));
+        let plain: Vec<Value> = values.filter(is_plainly_milli).collect();
+        assert!(plain.len() > 50);
+        for value in plain {
+            assert_eq!(rounded_to_milli(&of(&value)), of(&value), "{value}");
+            assert!(!is_plainly_whole(&value) || is_whole(&of(&value)), "{value}");
+        }
     }
 }

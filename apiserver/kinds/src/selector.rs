@@ -24,7 +24,7 @@ pub(crate) fn validate_label_selector(parent: &Value, name: &str, leniency: Leni
     let Some(selector) = at(parent, name) else { return Errors::new() };
     let mut errors = validate_labels(selector, "matchLabels", &path.child("matchLabels"));
     for (index, requirement) in list_at(selector, "matchExpressions").iter().enumerate() {
-        let path = path.child("matchExpressions").index(index);
+        let path = path.item("matchExpressions", index);
         errors.extend(validate_label_requirement(requirement, leniency, &path));
     }
     errors
@@ -36,7 +36,7 @@ pub(crate) fn validate_label_requirement(requirement: &Value, leniency: Leniency
     errors.extend(validate_label_name(str_at(requirement, "key"), &path.child("key")));
     if !leniency.any_values {
         for (index, value) in strings_at(requirement, "values").into_iter().enumerate() {
-            let path = path.child("values").index(index);
+            let path = path.item("values", index);
             errors.extend(field::invalid_each(&path, value, label_value(value)));
         }
     }

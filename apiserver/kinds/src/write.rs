@@ -9,8 +9,9 @@
 use json_tree::Value;
 
 use crate::field::Errors;
+use crate::meta::Metadata;
 use crate::names::path_segment_rule;
-use crate::tree::{at, carry_over, remove, set, str_at};
+use crate::tree::{carry_over, remove, set, str_at};
 use crate::{Gates, Strategy, Subresource, meta};
 
 /// Sets the object's namespace to that of the request's URL (`""` for none), or returns the error text when
@@ -32,8 +33,8 @@ pub fn match_namespace(obj: &mut Value, requested: &str) -> Result<(), String> {
 
 /// Prepares a decoded object for validation as a new object.
 pub fn prepare_create(strategy: &dyn Strategy, gates: Gates, obj: &mut Value) {
-    for name in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
-        remove(obj, &format!("metadata.{name}"));
+    for path in ["metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.selfLink"] {
+        remove(obj, path);
     }
     gates.apply(strategy.resource(), obj, None);
     strategy.prepare_create(obj);
@@ -42,11 +43,13 @@ pub fn prepare_create(strategy: &dyn Strategy, gates: Gates, obj: &mut Value) {
 /// Validates a new object. The rules for the names of all kinds are checked only when the strategy finds no
 /// error.
 pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> Errors {
-    let errors = compiling(strategy, || strategy.validate(obj));
-    if !errors.is_empty() || !strategy.resource().is_stored() {
-        return errors;
+    let (resource, validate) = (strategy.resource(), || compiling(strategy, || strategy.validate(obj)));
+    let common = meta::validate_plain(obj, resource.namespaced, path_segment_rule);
+    if common.is_empty() {
+        return meta::with_accepted(obj, None, validate);
     }
-    meta::validate_plain(obj, strategy.resource().namespaced, path_segment_rule)
+    let errors = validate();
+    if errors.is_empty() && resource.is_stored() { common } else { errors }
 }
 
 /// Prepares a decoded object for validation as the replacement of `old`. The metadata that only the server
@@ -58,22 +61,18 @@ pub fn prepare_update(strategy: &dyn Strategy, gates: Gates, sub: Subresource, n
     gates.apply(strategy.resource(), new, Some(old));
     strategy.prepare_update(sub, new, old);
 
-    for name in ["uid", "resourceVersion"] {
-        let path = format!("metadata.{name}");
-        if str_at(new, &path).is_empty() {
-            carry_over(new, old, &path);
-        }
+    let (has, had) = (Metadata::of(&new["metadata"]), Metadata::of(&old["metadata"]));
+    let restored = [
+        ("metadata.uid", has.uid.text().is_empty()),
+        ("metadata.resourceVersion", has.resource_version.text().is_empty()),
+        ("metadata.creationTimestamp", had.created.is_set() && has.created != had.created),
+        ("metadata.deletionTimestamp", had.deleted.is_set() && has.deleted != had.deleted),
+        ("metadata.deletionGracePeriodSeconds", !has.grace.is_set()),
+    ];
+    for (path, _) in restored.into_iter().filter(|(_, is_restored)| *is_restored) {
+        carry_over(new, old, path);
     }
     remove(new, "metadata.selfLink");
-    for name in ["creationTimestamp", "deletionTimestamp"] {
-        let path = format!("metadata.{name}");
-        if let Some(value) = at(old, &path) {
-            set(new, &path, value.clone());
-        }
-    }
-    if at(new, "metadata.deletionGracePeriodSeconds").is_none() {
-        carry_over(new, old, "metadata.deletionGracePeriodSeconds");
-    }
 }
 
 /// Validates replacing `old` by `new`. As upstream, this reports an error twice when both the common rules
@@ -90,9 +89,10 @@ pub fn review_update(
     new: &Value,
     old: &Value,
 ) -> (Errors, Vec<String>) {
-    let mut errors = meta::validate_plain(new, strategy.resource().namespaced, path_segment_rule);
-    errors.extend(meta::validate_update(new, old));
-    let (found, warnings) = compiling(strategy, || strategy.review_update(sub, new, old));
+    let mut errors = meta::validate_plain_update(new, old, strategy.resource().namespaced, path_segment_rule);
+    let review = || compiling(strategy, || strategy.review_update(sub, new, old));
+    let (found, warnings) =
+        if errors.is_empty() { meta::with_accepted(new, Some(old), review) } else { review() };
     errors.extend(found);
     (errors, warnings)
 }

@@ -41,6 +41,13 @@ impl Operation {
     }
 }
 
+/// The phases of admission in which reviewers are asked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Mutating,
+    Validating,
+}
+
 /// Reads the state of the cluster while a write is reviewed.
 #[derive(Clone, Copy)]
 pub(crate) struct Cluster<'a> {
@@ -164,6 +171,11 @@ impl Notes {
 
 /// An admission plugin that decides by configurations of the cluster, such as webhooks and policies.
 pub(crate) trait Reviewer: Send + Sync {
+    /// Whether the reviewer has a configuration for a phase. Without one, it is asked nothing else in that phase.
+    fn is_configured(&self, _view: &View, _phase: Phase) -> bool {
+        true
+    }
+
     /// Whether the reviewer may change such an object. Asked for every write, so it must be fast.
     fn mutates(&self, target: &WriteTarget<'_>) -> bool;
 

@@ -113,6 +113,15 @@ struct Admission<'a> {
 
 type Admitted = Result<(), Refusal>;
 
+/// A name that is quoted only if a refusal prints it.
+struct Quoted<'a>(&'a str);
+
+impl std::fmt::Display for Quoted<'_> {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(&quote(self.0))
+    }
+}
+
 impl Admission<'_> {
     fn refuse(&self, why: String) -> Admitted {
         let Write { group, resource, name, .. } = self.write;
@@ -134,7 +143,7 @@ impl Admission<'_> {
     }
 
     fn pod(&self) -> Admitted {
-        let node = quote(self.node);
+        let node = Quoted(self.node);
         match self.write.operation {
             Operation::Create => self.mirror_pod(),
             Operation::Delete => {
@@ -197,7 +206,7 @@ impl Admission<'_> {
     }
 
     fn pod_status(&self) -> Admitted {
-        let node = quote(self.node);
+        let node = Quoted(self.node);
         let (new, old) = (self.write.object, self.write.old);
         match self.write.operation {
             Operation::Update => {}
@@ -234,7 +243,7 @@ impl Admission<'_> {
     }
 
     fn node_object(&self) -> Admitted {
-        let (node, new, old) = (quote(self.node), self.write.object, self.write.old);
+        let (node, new, old) = (Quoted(self.node), self.write.object, self.write.old);
         self.require(self.write.name == self.node, || {
             format!("node {node} is not allowed to modify node {}", quote(self.write.name))
         })?;
@@ -486,6 +495,9 @@ const NODE_LABELS: [&str; 10] = [
 
 /// Returns the changed labels that a node may not change, sorted.
 fn forbidden_labels(new: &Tree, old: &Tree) -> Vec<String> {
+    if new == old {
+        return Vec::new();
+    }
     let map = |tree: &Tree| -> BTreeMap<String, Tree> {
         tree.as_object().map(|fields| fields.clone().into_iter().collect()).unwrap_or_default()
     };

@@ -87,7 +87,7 @@ impl Strategy for MutatingBindings {
 
     fn validate(&self, obj: &Value) -> Errors {
         let mut errors = validate(obj);
-        let path = Path::new("spec").child("matchResources");
+        let path = Path::new("spec.matchResources");
         errors.extend(match_resources::validate_operations(at(obj, "spec.matchResources"), &path));
         errors
     }

@@ -53,7 +53,7 @@ fn validate_rule(rule: &Value, path: &Path) -> Errors {
     let mut errors = Errors::new();
     let mut names = HashSet::new();
     for (index, name) in strings_at(rule, "resourceNames").into_iter().enumerate() {
-        let path = path.child("resourceNames").index(index);
+        let path = path.item("resourceNames", index);
         errors.extend(field::invalid_each(&path, name, path_segment_rule(name, false)));
         if !names.insert(name) {
             errors.push(field::duplicate(&path, name));
@@ -76,7 +76,7 @@ pub(super) fn validate_constraints(spec: &Value, path: &Path) -> Errors {
 
 /// Validates that the rules of a mutating policy are only about requests with an object.
 pub(super) fn validate_operations(resources: Option<&Value>, path: &Path) -> Errors {
-    let path = path.child("resourceRules").child("operations");
+    let path = path.child("resourceRules.operations");
     let rules = resources.map_or(&[][..], |resources| list_at(resources, "resourceRules"));
     let operations = rules.iter().flat_map(|rule| strings_at(rule, "operations"));
     operations

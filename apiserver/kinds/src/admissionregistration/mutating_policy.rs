@@ -107,7 +107,8 @@ fn validate_mutation(mutation: &Value, environment: &Environment, path: &Path) -
             errors.push(field::required(&path.child(wanted), text));
         }
         Some(patch) => {
-            let path = path.child(wanted).child("expression");
+            let path = path.child(wanted);
+            let path = path.child("expression");
             match str_at(patch, "expression").trim() {
                 "" => errors.push(field::required(&path, "")),
                 source => errors.extend(expression::check(environment, source, source, &[result], &path)),

@@ -91,7 +91,8 @@ pub(super) fn environment(obj: &Value) -> Environment {
 pub(super) fn validate_variables(obj: &Value, environment: &mut Environment) -> Errors {
     let mut errors = Errors::new();
     for (index, variable) in list_at(obj, "spec.variables").iter().enumerate() {
-        let path = Path::new("spec").child("variables").index(index);
+        let path = Path::new("spec.variables");
+        let path = path.index(index);
         let (name, source) = (str_at(variable, "name"), str_at(variable, "expression"));
         if name.trim().is_empty() {
             errors.push(field::required(&path.child("name"), "name is not specified"));

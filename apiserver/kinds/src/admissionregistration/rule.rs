@@ -14,7 +14,7 @@ pub(super) fn validate(rule: &Value, path: &Path) -> Errors {
     let mut errors = validate_list(rule, "operations", "operations", path);
     for (index, operation) in strings_at(rule, "operations").into_iter().enumerate() {
         if !OPERATIONS.contains(&operation) {
-            let path = path.child("operations").index(index);
+            let path = path.item("operations", index);
             errors.push(field::not_supported(&path, operation, &OPERATIONS));
         }
     }

@@ -98,7 +98,7 @@ fn validate(obj: &Value, old: Option<&Value>) -> Errors {
     }
     let messages = environment.clone().without_authorizer();
     for (index, validation) in validations.iter().enumerate() {
-        let path = path.child("validations").index(index);
+        let path = path.item("validations", index);
         errors.extend(validate_validation(validation, &environment, &messages, &path));
     }
     errors.extend(validate_annotations(obj, &environment, &path.child("auditAnnotations")));
@@ -181,7 +181,7 @@ fn validate_status(obj: &Value) -> Errors {
     let path = Path::new("status");
     let mut errors = Errors::new();
     for (index, warning) in list_at(obj, "status.typeChecking.expressionWarnings").iter().enumerate() {
-        let path = path.child("typeChecking").child("expressionWarnings").index(index);
+        let path = path.item("typeChecking.expressionWarnings", index);
         if str_at(warning, "warning").is_empty() {
             errors.push(field::required(&path.child("warning"), ""));
         }

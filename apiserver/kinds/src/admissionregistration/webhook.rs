@@ -179,7 +179,8 @@ fn validate(obj: &Value, stored: RelaxedRules) -> Errors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let mut names = HashSet::new();
     for (index, webhook) in list_at(obj, "webhooks").iter().enumerate() {
-        let path = Path::new("webhooks").index(index);
+        let path = Path::new("webhooks");
+        let path = path.index(index);
         errors.extend(validate_webhook(webhook, stored, &path));
         errors.extend(validate_versions(webhook, stored, &path.child("admissionReviewVersions")));
         let name = str_at(webhook, "name");

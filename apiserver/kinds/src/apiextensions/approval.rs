@@ -49,7 +49,8 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Option<Error> {
     if old.is_some_and(|old| self::approval(old).0 == approval) {
         return None;
     }
-    let path = Path::new("metadata.annotations").key(APPROVED);
+    let path = Path::new("metadata.annotations");
+    let path = path.key(APPROVED);
     match approval {
         Approval::Given | Approval::Bypassed => None,
         Approval::Missing => Some(field::required(&path, text)),

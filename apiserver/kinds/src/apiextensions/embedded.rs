@@ -13,15 +13,15 @@ use crate::tree::str_at;
 /// Validates the embedded objects of a value. `base` is the path of the value, empty for a whole object.
 pub(super) fn validate(schema: &Structural, value: &Value, base: &str) -> Errors {
     let mut errors = Errors::new();
-    let path = if base.is_empty() { Path::root() } else { Path::new(base) };
-    below(schema, value, &path, &mut errors);
+    below(schema, value, &Path::new(base), &mut errors);
     errors
 }
 
 fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Errors) {
     match value {
+        _ if !schema.holds_embedded => {}
         Value::Object(object) => {
-            if schema.embedded {
+            if schema.embedded && !errors.is_full() {
                 errors.extend(own(value, path));
             }
             for (key, value) in object {
@@ -76,9 +76,7 @@ fn own(object: &Value, path: &Path) -> Errors {
         }
         let namespaced = !str_at(&named, "metadata.namespace").is_empty();
         let found = meta::validate_plain(&named, namespaced, path_segment_rule).into_iter();
-        errors.extend(
-            found.map(|error| Error { field: path.child(&error.field).as_str().to_owned(), ..error }),
-        );
+        errors.extend(found.map(|error| Error { field: path.child(&error.field).to_string(), ..error }));
     }
     errors
 }

@@ -46,12 +46,13 @@ pub(super) fn find<'a>(
 /// The path of a field as errors contain it, below the path of the value: `spec.m[k]`. Returns `None` for an invalid path.
 pub(super) fn place(path: &str, root: &Structural) -> Option<String> {
     let (names, _) = find(path, root, true).ok()?;
-    let (mut place, mut schema) = (Path::root(), root);
+    let (mut place, mut schema) = (String::new(), root);
     for name in names {
-        place = if schema.properties.is_empty() { place.key(&name) } else { place.child(&name) };
+        let above = Path::new(&place);
+        place = if schema.properties.is_empty() { above.key(&name) } else { above.child(&name) }.to_string();
         schema = member(schema, &name)?;
     }
-    Some(place.as_str().to_owned())
+    Some(place)
 }
 
 fn member<'a>(schema: &'a Structural, name: &str) -> Option<&'a Structural> {

@@ -20,7 +20,7 @@ pub(super) fn validate(schema: &Structural, object: &Value) -> Errors {
 
 fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Errors) {
     match value {
-        _ if !effort::spend(VISIT / 2) => {}
+        _ if !schema.holds_identities || !effort::spend(VISIT / 2) => {}
         Value::Object(object) => {
             for (key, value) in object {
                 if let Some(known) = schema.property(key) {
@@ -37,7 +37,7 @@ fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Errors) {
                     errors
                         .extend(repeated.into_iter().map(|at| field::duplicate(&path.index(at), &items[at])));
                 }
-                Some(ListKind::Map(keys)) => errors.extend(keyed(keys, items, path)),
+                Some(ListKind::Map(keys)) => keyed(keys, items, path, errors),
                 _ => {}
             }
             if let Some(schema) = &schema.items {
@@ -50,13 +50,13 @@ fn below(schema: &Structural, value: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-fn keyed(keys: &[Box<str>], items: &[Value], path: &Path) -> Errors {
+fn keyed(keys: &[Box<str>], items: &[Value], path: &Path, errors: &mut Errors) {
     if let Some(at) = items.iter().position(|item| !item.is_object() && !item.is_null()) {
         let text = "must be an object for an array of list-type map";
-        return field::invalid(&path.index(at), &items[at], text).into();
+        return errors.extend(std::iter::once_with(|| field::invalid(&path.index(at), &items[at], text)));
     }
-    if !effort::spend(LOOKUP * keys.len() * items.len()) {
-        return Errors::new();
+    if !effort::spend(LOOKUP * keys.len() * items.len()) || items.len() < 2 {
+        return;
     }
     let key = |item: &Value| -> Value {
         let present = keys.iter().filter_map(|key| Some((key.to_string(), item.get(&**key)?.clone())));
@@ -64,7 +64,7 @@ fn keyed(keys: &[Box<str>], items: &[Value], path: &Path) -> Errors {
     };
     let identities: Vec<Value> = items.iter().map(key).collect();
     let repeated = repeated(identities.iter().map(Value::to_string));
-    repeated.into_iter().map(|at| field::duplicate(&path.index(at), json!(identities[at]))).collect()
+    errors.extend(repeated.into_iter().map(|at| field::duplicate(&path.index(at), json!(identities[at]))));
 }
 
 /// The positions of the first repetition of each value.

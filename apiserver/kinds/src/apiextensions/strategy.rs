@@ -176,11 +176,10 @@ fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 
 /// Whether two objects differ outside of their metadata.
 fn differs(new: &Value, old: &Value) -> bool {
-    let keys = |tree: &Value| -> Vec<String> {
-        tree.as_object().into_iter().flat_map(|object| object.keys().cloned()).collect()
-    };
-    let mut all = keys(new).into_iter().chain(keys(old)).filter(|key| key != "metadata");
-    all.any(|key| new.get(&key) != old.get(&key))
+    fn content(tree: &Value) -> impl Iterator<Item = (&String, &Value)> {
+        tree.as_object().into_iter().flatten().filter(|(key, _)| *key != "metadata")
+    }
+    !content(new).eq(content(old))
 }
 
 impl Strategy for CustomStrategy {
@@ -303,7 +302,7 @@ impl Strategy for CustomStrategy {
         if self.place != self.definition.storage {
             storage.structural().fit(&mut obj);
         }
-        obj["apiVersion"] = json!(format!("{}/{}", self.definition.group, storage.name));
+        obj["apiVersion"] = Value::String([&*self.definition.group, "/", &storage.name].concat());
         obj
     }
 

@@ -111,23 +111,27 @@ impl Strategy for ApiServices {
 }
 
 fn spec(obj: &Value) -> Errors {
-    let path = |name: &str| Path::new(&format!("spec.{name}"));
+    let path = Path::new("spec");
     let (group, version) = (str_at(obj, "spec.group"), str_at(obj, "spec.version"));
     let mut errors = Errors::new();
     if group.is_empty() {
         if version != "v1" {
             let text = "only v1 may have an empty group and it better be legacy kube";
-            errors.push(field::required(&path("group"), text));
+            errors.push(field::required(&path.child("group"), text));
         }
     } else {
-        errors.extend(field::invalid_each(&path("group"), group, dns_subdomain(group)));
+        errors.extend(field::invalid_each(&path.child("group"), group, dns_subdomain(group)));
     }
-    errors.extend(field::invalid_each(&path("version"), version, dns_1035_label(version)));
+    errors.extend(field::invalid_each(&path.child("version"), version, dns_1035_label(version)));
     let limits = [("groupPriorityMinimum", PRIORITY_MAX), ("versionPriority", VERSION_PRIORITY_MAX)];
     for (name, max) in limits {
         let value = int_at(obj, &format!("spec.{name}")).unwrap_or(0);
         if !(1..=max).contains(&value) {
-            errors.push(field::invalid(&path(name), value, format!("must be positive and less than {max}")));
+            errors.push(field::invalid(
+                &path.child(name),
+                value,
+                format!("must be positive and less than {max}"),
+            ));
         }
     }
     let bundle = str_at(obj, "spec.caBundle");
@@ -135,24 +139,32 @@ fn spec(obj: &Value) -> Errors {
     let Some(service) = at(obj, "spec.service") else {
         if !bundle.is_empty() {
             let size = format!("{} bytes", decoded_len(bundle));
-            errors.push(field::invalid(&path("caBundle"), size, "local APIServices may not have a caBundle"));
+            errors.push(field::invalid(
+                &path.child("caBundle"),
+                size,
+                "local APIServices may not have a caBundle",
+            ));
         }
         if is_unverified {
             let text = "local APIServices may not have insecureSkipTLSVerify";
-            errors.push(field::invalid(&path("insecureSkipTLSVerify"), true, text));
+            errors.push(field::invalid(&path.child("insecureSkipTLSVerify"), true, text));
         }
         return errors;
     };
     for name in ["namespace", "name"].into_iter().filter(|name| str_at(service, name).is_empty()) {
-        errors.push(field::required(&path(&format!("service.{name}")), ""));
+        errors.push(field::required(&path.child(&format!("service.{name}")), ""));
     }
     let port = int_at(service, "port").unwrap_or(0);
     if let Some(problem) = port_number(port) {
-        errors.push(field::invalid(&path("service.port"), port, format!("port is not valid: {problem}")));
+        errors.push(field::invalid(
+            &path.child("service.port"),
+            port,
+            format!("port is not valid: {problem}"),
+        ));
     }
     if is_unverified && !bundle.is_empty() {
         let text = "may not be true if caBundle is present";
-        errors.push(field::invalid(&path("insecureSkipTLSVerify"), true, text));
+        errors.push(field::invalid(&path.child("insecureSkipTLSVerify"), true, text));
     }
     errors
 }
@@ -167,7 +179,9 @@ fn conditions(obj: &Value) -> Errors {
     let all = list_at(obj, "status.conditions").iter().enumerate();
     let wrong = all.filter(|(_, condition)| !STATUSES.contains(&str_at(condition, "status")));
     let error = |(index, condition): (usize, &Value)| {
-        let path = Path::new("status.conditions").index(index).child("status");
+        let path = Path::new("status.conditions");
+        let path = path.index(index);
+        let path = path.child("status");
         field::not_supported(&path, str_at(condition, "status"), &STATUSES)
     };
     wrong.map(error).collect()

@@ -56,6 +56,10 @@ impl Strategy for DaemonSets {
             set_default(obj, "spec.updateStrategy.rollingUpdate.maxSurge", 0);
         }
         set_default(obj, "spec.revisionHistoryLimit", 10);
+        self.default_status(obj);
+    }
+
+    fn default_status(&self, obj: &mut Tree) {
         // The annotation is always present. `bad_request` rejects a value that is not a number.
         if meta::annotation(obj, TEMPLATE_GENERATION).is_none() {
             set_template_generation(obj, 0);

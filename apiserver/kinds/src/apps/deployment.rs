@@ -54,6 +54,8 @@ impl Strategy for Deployments {
         template::default(obj);
     }
 
+    fn default_status(&self, _obj: &mut Tree) {}
+
     fn prepare_create(&self, obj: &mut Tree) {
         set(obj, "status", json!({}));
         meta::start_generation(obj);

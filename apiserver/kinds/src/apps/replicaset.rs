@@ -43,6 +43,8 @@ impl Strategy for ReplicaSets {
         template::default(obj);
     }
 
+    fn default_status(&self, _obj: &mut Tree) {}
+
     fn prepare_create(&self, obj: &mut Tree) {
         set(obj, "status", json!({"replicas": 0}));
         meta::start_generation(obj);

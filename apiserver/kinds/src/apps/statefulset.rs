@@ -80,6 +80,8 @@ impl Strategy for StatefulSets {
         list_at_mut(obj, "spec.volumeClaimTemplates").iter_mut().for_each(default_claim);
     }
 
+    fn default_status(&self, _obj: &mut Tree) {}
+
     fn prepare_create(&self, obj: &mut Tree) {
         set(obj, "status", json!({"replicas": 0, "availableReplicas": 0}));
         meta::start_generation(obj);
@@ -122,7 +124,8 @@ impl Strategy for StatefulSets {
     fn warnings(&self, new: &Tree, old: Option<&Tree>) -> Vec<String> {
         let mut warnings = template::content_warnings(new, old);
         for (index, claim) in list_at(new, "spec.volumeClaimTemplates").iter().enumerate() {
-            let path = Path::new("spec.volumeClaimTemplates").index(index);
+            let path = Path::new("spec.volumeClaimTemplates");
+            let path = path.index(index);
             // For an update, upstream adds `Spec` to the path of this warning.
             let path = if old.is_some() { path.child("Spec") } else { path };
             warnings.extend(claims::fractional(claim, &path));
@@ -178,7 +181,8 @@ fn spec_errors(obj: &Value, options: &Options, skipped: SkippedRules) -> Errors 
     if !skipped.any_claims {
         let claims = volume_claims::Leniency::default();
         for (index, claim) in list_at(spec, "volumeClaimTemplates").iter().enumerate() {
-            let path = path.child("volumeClaimTemplates").index(index).child("spec");
+            let path = path.item("volumeClaimTemplates", index);
+            let path = path.child("spec");
             errors.extend(volume_claims::claim_spec(at(claim, "spec").unwrap_or(&null), claims, &path));
         }
     }

@@ -162,7 +162,7 @@ fn validate_selectors(obj: &Value) -> Errors {
         ("labelSelector", validate_label_requirement),
     ] {
         let path = path.child(name);
-        let Some(selector) = at(obj, path.as_str()) else { continue };
+        let Some(selector) = at(&obj["spec"]["resourceAttributes"], name) else { continue };
         let requirements = list_at(selector, "requirements");
         let raw = str_at(selector, "rawSelector");
         match (raw.is_empty(), requirements.is_empty()) {

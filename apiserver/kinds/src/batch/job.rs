@@ -227,7 +227,8 @@ fn generated_errors(obj: &Value, waivers: &spec::Waivers) -> Errors {
 }
 
 fn label_error(obj: &Value, label: &str, expected: &str) -> Option<Error> {
-    let path = Path::new("spec.template.metadata.labels").key(label);
+    let path = Path::new("spec.template.metadata.labels");
+    let path = path.key(label);
     let labels = map_at(obj, "spec.template.metadata.labels");
     match labels.and_then(|labels| labels.get(label)).and_then(Value::as_str) {
         None => Some(field::required(&path, format!("must be '{expected}'"))),

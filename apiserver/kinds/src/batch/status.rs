@@ -60,8 +60,9 @@ fn is_finished(job: &Value) -> bool {
     has_condition(job, "Complete") || has_condition(job, "Failed")
 }
 
-fn path(name: &str) -> Path {
-    Path::new("status").child(name)
+fn path(name: &str) -> Path<'_> {
+    const STATUS: &Path = &Path::new("status");
+    STATUS.child(name)
 }
 
 fn conditions(text: impl Into<String>) -> Error {
@@ -79,7 +80,8 @@ fn number_errors(job: &Value) -> Errors {
     for list in ["succeeded", "failed"] {
         let pods = list_at(status, &format!("uncountedTerminatedPods.{list}"));
         for (index, uid) in pods.iter().map(|uid| uid.as_str().unwrap_or("")).enumerate() {
-            let path = path("uncountedTerminatedPods").child(list).index(index);
+            let path = path("uncountedTerminatedPods");
+            let path = path.item(list, index);
             if uid.is_empty() {
                 errors.push(field::invalid(&path, uid, "must not be empty"));
             } else if !uids.insert(uid) {

@@ -252,7 +252,9 @@ fn validate_conditions(obj: &Value, leniency: &Leniency, path: &Path) -> Errors 
     let mut errors = Errors::new();
     let mut seen: HashSet<&str> = HashSet::new();
     for (index, condition) in conditions(obj).iter().enumerate() {
-        let (name, type_path) = (str_at(condition, "type"), path.index(index).child("type"));
+        let name = str_at(condition, "type");
+        let type_path = path.index(index);
+        let type_path = type_path.child("type");
         if name.is_empty() && !leniency.unnamed_conditions {
             errors.push(field::required(&type_path, ""));
         }

@@ -79,7 +79,9 @@ pub(crate) fn fractional(claim: &Value, path: &Path) -> Vec<String> {
         ["requests", "limits"].map(|list| (list, storage(claim, &format!("spec.resources.{list}"))));
     let odd = amounts.into_iter().filter(|(_, amount)| !quantity::is_whole(amount));
     odd.map(|(list, amount)| {
-        let path = path.child("resources").child(list).key("storage");
+        let path = path.child("resources");
+        let path = path.child(list);
+        let path = path.key("storage");
         let amount = field::quote(&amount.to_string());
         format!("{path}: fractional byte value {amount} is invalid, must be an integer")
     })

@@ -8,7 +8,7 @@ use super::secret::{DATA_BYTES_MAX, decoded_len, validate_frozen};
 use crate::columns::{self, Column};
 use crate::field::{self, Errors, Path};
 use crate::names::{config_key, subdomain_rule};
-use crate::tree::{entries_at, map_at};
+use crate::tree::map_at;
 use crate::{Resource, Strategy, Subresource, meta};
 
 const COLUMNS: &[Column] = &[Column::NAME, Column::text("Data", "Number of entries."), Column::AGE];
@@ -24,18 +24,19 @@ impl Strategy for ConfigMaps {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let binary = map_at(obj, "binaryData");
         let mut bytes = 0;
-        for (key, value) in entries_at(obj, "data") {
-            let path = Path::new("data").key(key);
+        let (data_path, binary_path) = (Path::new("data"), Path::new("binaryData"));
+        for (key, value) in map_at(obj, "data").into_iter().flatten() {
+            let path = data_path.key(key);
             errors.extend(field::invalid_each(&path, key, config_key(key)));
             if binary.is_some_and(|binary| binary.contains_key(key)) {
                 errors.push(field::invalid(&path, key, "duplicate of key present in binaryData"));
             }
-            bytes += value.len();
+            bytes += value.as_str().map_or(0, str::len);
         }
-        for (key, value) in entries_at(obj, "binaryData") {
-            let path = Path::new("binaryData").key(key);
+        for (key, value) in binary.into_iter().flatten() {
+            let path = binary_path.key(key);
             errors.extend(field::invalid_each(&path, key, config_key(key)));
-            bytes += decoded_len(value);
+            bytes += value.as_str().map_or(0, decoded_len);
         }
         if bytes > DATA_BYTES_MAX {
             // The error concerns the whole object, which has no path. Upstream prints an empty name as `[]`.

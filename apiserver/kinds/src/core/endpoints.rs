@@ -2,12 +2,16 @@
 //!
 //! Upstream: `pkg/registry/core/endpoint`, `pkg/apis/core/validation`.
 
+use std::net::Ipv4Addr;
+
 use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::field::{self, Errors, Path};
 use crate::names::{dns_label, dns_subdomain, port_number, qualified_name, subdomain_rule};
-use crate::network::{Strictness, ip_warning, is_ipv6, validate_endpoint_ip, validate_legacy_ip};
+use crate::network::{
+    Strictness, ip_warning, is_ipv6, validate_endpoint_ip, validate_endpoint_range, validate_legacy_ip,
+};
 use crate::tree::{at, entries_at, int_at, list_at, list_at_mut, same_at, set, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
 
@@ -57,9 +61,11 @@ impl Strategy for AllEndpoints {
             return Vec::new();
         }
         let mut warnings = Vec::new();
+        let path = Path::new("subsets");
         for (index, subset) in list_at(new, "subsets").iter().enumerate() {
+            let subset_path = path.index(index);
             for name in ["addresses", "notReadyAddresses"] {
-                let path = Path::new("subsets").index(index).child(name);
+                let path = subset_path.child(name);
                 for (index, address) in list_at(subset, name).iter().enumerate() {
                     warnings.extend(ip_warning(&path.index(index).child("ip"), str_at(address, "ip")));
                 }
@@ -111,7 +117,8 @@ fn subset_addresses(subset: &Value) -> impl Iterator<Item = String> {
 fn validate_subsets(obj: &Value) -> Errors {
     let mut errors = Errors::new();
     for (index, subset) in list_at(obj, "subsets").iter().enumerate() {
-        let path = Path::new("subsets").index(index);
+        let path = Path::new("subsets");
+        let path = path.index(index);
         let lists = ["addresses", "notReadyAddresses"];
         if lists.iter().all(|name| list_at(subset, name).is_empty()) {
             errors.push(field::required(&path, "must specify `addresses` or `notReadyAddresses`"));
@@ -131,7 +138,14 @@ fn validate_subsets(obj: &Value) -> Errors {
 
 fn validate_address(address: &Value, path: &Path) -> Errors {
     let (ip, hostname) = (str_at(address, "ip"), str_at(address, "hostname"));
-    let mut errors = validate_legacy_ip(&path.child("ip"), ip, Strictness::Strict, &Default::default());
+    let ip_path = path.child("ip");
+    let (mut errors, range_errors) = match ip.parse::<Ipv4Addr>() {
+        Ok(parsed) => (Errors::new(), validate_endpoint_range(&ip_path, ip, parsed.into())),
+        Err(_) => (
+            validate_legacy_ip(&ip_path, ip, Strictness::Strict, &Default::default()),
+            validate_endpoint_ip(&ip_path, ip),
+        ),
+    };
     if !hostname.is_empty() {
         let path = path.child("hostname");
         errors.extend(field::invalid_each(&path, hostname, dns_label(hostname)));
@@ -140,7 +154,7 @@ fn validate_address(address: &Value, path: &Path) -> Errors {
         let path = path.child("nodeName");
         errors.extend(field::invalid_each(&path, node, dns_subdomain(node)));
     }
-    errors.extend(validate_endpoint_ip(&path.child("ip"), ip));
+    errors.extend(range_errors);
     errors
 }
 

@@ -202,8 +202,8 @@ fn validate_texts(obj: &Value) -> Errors {
 }
 
 fn at_most(obj: &Value, name: &str, max: usize) -> Option<Error> {
-    let text = format!("can have at most {max} characters");
-    (str_at(obj, name).len() > max).then(|| field::invalid(&Path::new(name), "", text))
+    let text = || format!("can have at most {max} characters");
+    (str_at(obj, name).len() > max).then(|| field::invalid(&Path::new(name), "", text()))
 }
 
 /// Validates a new event of the events.k8s.io group in the stored format.

@@ -52,7 +52,8 @@ impl Strategy for LimitRanges {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let mut seen = BTreeSet::new();
         for (index, item) in list_at(obj, "spec.limits").iter().enumerate() {
-            let path = Path::new("spec.limits").index(index);
+            let path = Path::new("spec.limits");
+            let path = path.index(index);
             let ty = str_at(item, "type");
             errors.extend(type_errors(ty, &path.child("type")));
             if !seen.insert(ty) {
@@ -152,30 +153,23 @@ fn order_errors(item: &Item, resource: &str, path: &Path) -> Errors {
     let of = |list: &Resources| list.get(resource).cloned();
     let (min, max) = (of(&item.min), of(&item.max));
     let (default, request) = (of(&item.default), of(&item.default_request));
-    let at = |name: &str| path.child(name).key(resource);
-    // The smaller value, the greater value, their names, the value in the error, and its path.
+    // The smaller value, the greater value, their names, the value in the error, and its list.
     let min_default = ("min value", "default value");
     let pairs = [
-        (&min, &max, ("min value", "max value"), &min, at("min")),
-        (&min, &request, ("min value", "default request value"), &request, at("defaultRequest")),
-        (&request, &max, ("default request value", "max value"), &request, at("defaultRequest")),
-        (
-            &request,
-            &default,
-            ("default request value", "default limit value"),
-            &request,
-            at("defaultRequest"),
-        ),
-        (&min, &default, min_default, &min, at("default")),
-        (&default, &max, ("default value", "max value"), &max, at("default")),
+        (&min, &max, ("min value", "max value"), &min, "min"),
+        (&min, &request, ("min value", "default request value"), &request, "defaultRequest"),
+        (&request, &max, ("default request value", "max value"), &request, "defaultRequest"),
+        (&request, &default, ("default request value", "default limit value"), &request, "defaultRequest"),
+        (&min, &default, min_default, &min, "default"),
+        (&default, &max, ("default value", "max value"), &max, "default"),
     ];
     let mut errors = Errors::new();
-    for (lesser, greater, (lesser_name, greater_name), shown, path) in pairs {
+    for (lesser, greater, (lesser_name, greater_name), shown, list) in pairs {
         if let (Some(lesser), Some(greater), Some(shown)) = (lesser, greater, shown)
             && lesser > greater
         {
             let text = format!("{lesser_name} {lesser} is greater than {greater_name} {greater}");
-            errors.push(field::invalid(&path, shown.to_string(), text));
+            errors.push(field::invalid(&path.child(list).key(resource), shown.to_string(), text));
         }
     }
     errors

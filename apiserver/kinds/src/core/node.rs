@@ -2,14 +2,13 @@
 //!
 //! Upstream: `pkg/registry/core/node`, `pkg/apis/core/validation`.
 
-use std::collections::HashSet;
-
 use json_tree::{Value, json};
 use values::cidr::parse_sloppy;
 
 use crate::columns::{self, Column, or_none};
 use crate::core::pod::resource_names::is_counted;
 use crate::field::{self, BadValue, Errors, Path};
+use crate::members::Seen;
 use crate::meta::{self, validate_label_name};
 use crate::names::{label_value, subdomain_rule};
 use crate::network::{Strictness, cidr_warnings, validate_legacy_cidr};
@@ -45,6 +44,10 @@ impl Strategy for Nodes {
 
     fn default(&self, obj: &mut Value) {
         mirror_pod_cidr(obj);
+        self.default_status(obj);
+    }
+
+    fn default_status(&self, obj: &mut Value) {
         if at(obj, "status.allocatable").is_none()
             && let Some(capacity) = at(obj, "status.capacity").cloned()
         {
@@ -209,7 +212,7 @@ fn kernel(obj: &Value) -> String {
 fn validate_taints(obj: &Value) -> Errors {
     // Upstream reports the taints under `metadata`.
     let path = Path::new("metadata.taints");
-    let mut seen = HashSet::new();
+    let mut seen = Seen::new();
     let mut errors = Errors::new();
     for (index, taint) in list_at(obj, "spec.taints").iter().enumerate() {
         let path = path.index(index);
@@ -247,8 +250,9 @@ fn print_taint(taint: &Value) -> String {
 fn validate_resources(obj: &Value) -> Errors {
     let mut errors = Errors::new();
     for list in ["capacity", "allocatable"] {
-        let path = Path::new("status").child(list);
-        for (name, value) in map_at(obj, path.as_str()).into_iter().flatten() {
+        let path = Path::new("status");
+        let path = path.child(list);
+        for (name, value) in map_at(&obj["status"], list).into_iter().flatten() {
             let path = path.child(name);
             let amount = quantity::of(value);
             if quantity::is_negative(&amount) {
@@ -330,7 +334,7 @@ fn validate_pod_cidrs(obj: &Value) -> Errors {
 
 fn validate_addresses(obj: &Value) -> Errors {
     let path = Path::new("status.addresses");
-    let mut seen = HashSet::new();
+    let mut seen = Seen::new();
     let mut errors = Errors::new();
     for (index, address) in list_at(obj, "status.addresses").iter().enumerate() {
         let pair = (str_at(address, "type"), str_at(address, "address"));

@@ -100,7 +100,8 @@ impl Strategy for PersistentVolumeClaims {
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
         if annotation(new, BETA_CLASS).is_some() {
-            let path = Path::new("metadata.annotations").key(BETA_CLASS);
+            let path = Path::new("metadata.annotations");
+            let path = path.key(BETA_CLASS);
             let text = r#"deprecated since v1.8; use "storageClassName" attribute instead"#;
             warnings.push(format!("{path}: {text}"));
         }
@@ -234,7 +235,8 @@ fn moves_class_to_field(new: &Value, old: &Value) -> bool {
 
 fn fixed_class_annotation(new: &Value, old: &Value) -> Option<Error> {
     let value = |claim| annotation(claim, BETA_CLASS).unwrap_or("");
-    let path = Path::new("metadata.annotations").child(BETA_CLASS);
+    let path = Path::new("metadata.annotations");
+    let path = path.child(BETA_CLASS);
     (value(new) != value(old)).then(|| field::invalid(&path, value(new), meta::IMMUTABLE))
 }
 
@@ -272,14 +274,14 @@ fn status_errors(new: &Value) -> Errors {
         errors.extend(not_negative(&quantity::of(amount), &Path::new("status.capacity").key(name)));
     }
     let path = Path::new("status.allocatedResourceStatuses");
-    for (name, state) in entries_at(new, path.as_str()) {
+    for (name, state) in entries_at(new, "status.allocatedResourceStatuses") {
         errors.extend(resource_name(name, &path));
         if !RESIZE_STATES.contains(&state) {
             errors.push(field::not_supported(&path, name, &RESIZE_STATES));
         }
     }
     let path = Path::new("status.allocatedResources");
-    for (name, amount) in map_at(new, path.as_str()).into_iter().flatten() {
+    for (name, amount) in map_at(new, "status.allocatedResources").into_iter().flatten() {
         let wrong = resource_name(name, &path);
         if wrong.is_empty() {
             errors.extend(not_negative(&quantity::of(amount), &path.key(name)));

@@ -144,7 +144,7 @@ fn template_errors(spec: &Value, path: &Path, options: &Options) -> Errors {
         |(key, value): (&str, &str)| labels.is_some_and(|labels| labels.get(key) == Some(&json!(value)));
     if !entries_at(spec, "selector").into_iter().all(has) {
         let labels = labels.map_or(Value::Null, |labels| Value::Object(labels.clone()));
-        let path = path.child("metadata").child("labels");
+        let path = path.child("metadata.labels");
         let text = "`selector` does not match template `labels`";
         errors.push(field::invalid(&path, BadValue::Json(labels), text));
     }

@@ -210,7 +210,7 @@ fn scopes(obj: &Value, path: &Path) -> Errors {
 }
 
 fn scope_selector(obj: &Value, path: &Path) -> Errors {
-    let requirements = list_at(obj, path.as_str());
+    let requirements = list_at(obj, "spec.scopeSelector.matchExpressions");
     let mut errors = Errors::new();
     let misfits = misfits(obj);
     for requirement in requirements {

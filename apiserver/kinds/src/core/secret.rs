@@ -143,7 +143,8 @@ fn validate_type(obj: &Value, data: &Path) -> Errors {
     match str_at(obj, "type") {
         "kubernetes.io/service-account-token" => {
             let is_set = meta::annotation(obj, ACCOUNT_ANNOTATION).is_some_and(|name| !name.is_empty());
-            let path = Path::new("metadata.annotations").key(ACCOUNT_ANNOTATION);
+            let path = Path::new("metadata.annotations");
+            let path = path.key(ACCOUNT_ANNOTATION);
             if is_set { Errors::new() } else { field::required(&path, "").into() }
         }
         "kubernetes.io/dockercfg" => validate_json(obj, ".dockercfg", data),

@@ -2,20 +2,20 @@
 //!
 //! Upstream: `pkg/registry/discovery/endpointslice`, `pkg/apis/discovery/validation`.
 
-use std::collections::HashSet;
+use std::net::Ipv4Addr;
 
 use json_tree::{Value, json};
 
 use crate::columns::{self, Column};
 use crate::field::{self, Errors, Path};
+use crate::members::{Seen, change_items, members, only_if};
 use crate::meta::validate_labels;
 use crate::names::{dns_label, dns_subdomain, label_value, qualified_name, subdomain_rule};
 use crate::network::{
-    Strictness, ip_warning, is_ipv4, is_ipv6, validate_endpoint_ip, validate_ip, validate_legacy_ip,
+    Strictness, ip_warning, is_ipv4, is_ipv6, validate_endpoint_ip, validate_endpoint_range, validate_ip,
+    validate_legacy_ip,
 };
-use crate::tree::{
-    at, entries_at, int_at, list_at, list_at_mut, map_at, remove, same_at, set_default, str_at, strings_at,
-};
+use crate::tree::{at, int_at, list_at, remove, same_at, set_default, str_at, strings_at};
 use crate::{Resource, Strategy, Subresource, meta};
 
 const ENDPOINTS_MAX: usize = 1000;
@@ -35,6 +35,16 @@ const COLUMNS: &[Column] = &[
     Column::AGE,
 ];
 
+members! {
+    struct Endpoint {
+        addresses: "addresses",
+        hints: "hints",
+        hostname: "hostname",
+        node_name: "nodeName",
+        topology: "deprecatedTopology",
+    }
+}
+
 pub(super) struct EndpointSlices;
 
 impl Strategy for EndpointSlices {
@@ -43,10 +53,10 @@ impl Strategy for EndpointSlices {
     }
 
     fn default(&self, obj: &mut Value) {
-        for port in list_at_mut(obj, "ports") {
+        change_items(obj, "ports", |port| {
             set_default(port, "name", "");
             set_default(port, "protocol", "TCP");
-        }
+        });
     }
 
     fn prepare_create(&self, obj: &mut Value) {
@@ -56,7 +66,7 @@ impl Strategy for EndpointSlices {
 
     fn prepare_update(&self, _sub: Subresource, new: &mut Value, old: &Value) {
         meta::count_generation(new, old, &["addressType", "endpoints", "ports", "metadata.labels"]);
-        if !same_at(new, old, "endpoints") {
+        if has_topology(new) && !same_at(new, old, "endpoints") {
             drop_topology(new);
         }
     }
@@ -120,22 +130,27 @@ fn shortened(all: &[String]) -> String {
 
 /// Removes a field of an older API version, which cannot be set through this one.
 fn drop_topology(obj: &mut Value) {
-    for endpoint in list_at_mut(obj, "endpoints") {
-        remove(endpoint, "deprecatedTopology");
+    if has_topology(obj) {
+        change_items(obj, "endpoints", |endpoint| drop(remove(endpoint, "deprecatedTopology")));
     }
+}
+
+fn has_topology(obj: &Value) -> bool {
+    list_at(obj, "endpoints").iter().any(|endpoint| endpoint.get("deprecatedTopology").is_some())
 }
 
 fn address_warnings(obj: &Value) -> Vec<String> {
     const CONTROLLERS: &[&str] =
         &["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
-    let labels = entries_at(obj, "metadata.labels");
-    let manager = labels.iter().find(|(key, _)| *key == "endpointslice.kubernetes.io/managed-by");
-    if manager.is_some_and(|(_, name)| CONTROLLERS.contains(name)) {
+    let manager = obj["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"].as_str();
+    if manager.is_some_and(|name| CONTROLLERS.contains(&name)) {
         return Vec::new();
     }
     let mut warnings = Vec::new();
     for (index, endpoint) in list_at(obj, "endpoints").iter().enumerate() {
-        let path = Path::new("endpoints").index(index).child("addresses");
+        let path = Path::new("endpoints");
+        let path = path.index(index);
+        let path = path.child("addresses");
         let addresses = strings_at(endpoint, "addresses").into_iter().enumerate();
         warnings.extend(addresses.filter_map(|(index, address)| ip_warning(&path.index(index), address)));
     }
@@ -159,7 +174,7 @@ fn validate_ports(obj: &Value, path: &Path) -> Errors {
     if ports.len() > PORTS_MAX {
         return field::too_many(path, ports.len(), PORTS_MAX).into();
     }
-    let mut names = HashSet::new();
+    let mut names = Seen::new();
     let mut errors = Errors::new();
     for (index, port) in ports.iter().enumerate() {
         let path = path.index(index);
@@ -198,36 +213,42 @@ fn validate_endpoints(obj: &Value) -> Errors {
 
 fn validate_endpoint(endpoint: &Value, family: &str, path: &Path) -> Errors {
     let addresses_path = path.child("addresses");
-    let addresses = strings_at(endpoint, "addresses");
-    let mut errors = Errors::new();
-    if addresses.is_empty() {
+    let has = Endpoint::of(endpoint);
+    let addresses = has.addresses.items().iter().filter_map(Value::as_str);
+    let (mut errors, count) = (Errors::new(), addresses.clone().count());
+    if count == 0 {
         errors.push(field::required(&addresses_path, "must contain at least 1 address"));
-    } else if addresses.len() > ADDRESSES_MAX {
-        errors.push(field::too_many(&addresses_path, addresses.len(), ADDRESSES_MAX));
+    } else if count > ADDRESSES_MAX {
+        errors.push(field::too_many(&addresses_path, count, ADDRESSES_MAX));
     }
-    for (index, address) in addresses.into_iter().enumerate() {
+    for (index, address) in addresses.enumerate() {
         errors.extend(validate_address(address, family, &addresses_path, index));
     }
-    if let Some(node) = at(endpoint, "nodeName").and_then(Value::as_str) {
+    if let Some(node) = has.node_name.value().as_str() {
         let path = path.child("nodeName");
         errors.extend(field::invalid_each(&path, node, dns_subdomain(node)));
     }
     let topology = path.child("deprecatedTopology");
-    let labels = map_at(endpoint, "deprecatedTopology").map_or(0, json_tree::Map::len);
+    let labels = has.topology.map().map_or(0, json_tree::Map::len);
     if labels > TOPOLOGY_LABELS_MAX {
         errors.push(field::too_many(&topology, labels, TOPOLOGY_LABELS_MAX));
     }
-    errors.extend(validate_labels(endpoint, "deprecatedTopology", &topology));
-    if let Some(hostname) = at(endpoint, "hostname").and_then(Value::as_str) {
+    errors.extend(only_if(labels > 0, || validate_labels(endpoint, "deprecatedTopology", &topology)));
+    if let Some(hostname) = has.hostname.value().as_str() {
         let path = path.child("hostname");
         errors.extend(field::invalid_each(&path, hostname, dns_label(hostname)));
     }
-    errors.extend(validate_hints(endpoint, &path.child("hints")));
+    errors.extend(only_if(has.hints.is_set(), || validate_hints(has.hints.value(), &path.child("hints"))));
     errors
 }
 
 fn validate_address(address: &str, family: &str, path: &Path, index: usize) -> Errors {
     let at_index = path.index(index);
+    if family == "IPv4"
+        && let Ok(ip) = address.parse::<Ipv4Addr>()
+    {
+        return validate_endpoint_range(&at_index, address, ip.into());
+    }
     let (syntax, fits) = match family {
         "IPv4" => (
             validate_legacy_ip(&at_index, address, Strictness::Strict, &Default::default()),
@@ -265,18 +286,20 @@ fn validate_domain(name: &str, path: &Path) -> Errors {
     bad.map(|(label, texts)| field::invalid(path, label, texts.join(","))).into_iter().collect()
 }
 
-fn validate_hints(endpoint: &Value, path: &Path) -> Errors {
+fn validate_hints(all: &Value, path: &Path) -> Errors {
     let mut errors = Errors::new();
     for (list, rule) in [("forZones", label_value as fn(&str) -> Vec<String>), ("forNodes", dns_subdomain)] {
         let path = path.child(list);
-        let hints = list_at(endpoint, &format!("hints.{list}"));
+        let hints = list_at(all, list);
         if hints.len() > HINTS_MAX {
             errors.push(field::too_many(&path, hints.len(), HINTS_MAX));
             return errors;
         }
-        let mut names = HashSet::new();
+        let mut names = Seen::new();
         for (index, hint) in hints.iter().enumerate() {
-            let (name, path) = (str_at(hint, "name"), path.index(index).child("name"));
+            let name = str_at(hint, "name");
+            let path = path.index(index);
+            let path = path.child("name");
             if !names.insert(name) {
                 errors.push(field::duplicate(&path, name));
             }

@@ -8,7 +8,7 @@ use json_tree::{Map, Value, json};
 use crate::columns::Column;
 use crate::core::event;
 use crate::field::Errors;
-use crate::tree::{at, int_at, str_at};
+use crate::tree::at;
 use crate::{Resource, Strategy, Subresource};
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
@@ -100,77 +100,61 @@ impl Strategy for Events {
     }
 }
 
+/// The fields of an event: the name in this group, the name in the core group, and what each group has if the field is absent.
+const CONVERTED: [(&str, &str, Absent, Absent); 15] = [
+    ("action", "action", Absent::Omitted, Absent::Omitted),
+    ("deprecatedCount", "count", Absent::Omitted, Absent::Omitted),
+    ("deprecatedFirstTimestamp", "firstTimestamp", Absent::Null, Absent::Null),
+    ("deprecatedLastTimestamp", "lastTimestamp", Absent::Null, Absent::Null),
+    ("deprecatedSource", "source", Absent::EmptyMap, Absent::EmptyMap),
+    ("eventTime", "eventTime", Absent::Null, Absent::Null),
+    ("metadata", "metadata", Absent::Omitted, Absent::Omitted),
+    ("note", "message", Absent::Omitted, Absent::Omitted),
+    ("reason", "reason", Absent::Omitted, Absent::Omitted),
+    ("regarding", "involvedObject", Absent::EmptyMap, Absent::EmptyMap),
+    ("related", "related", Absent::Omitted, Absent::Omitted),
+    ("reportingController", "reportingComponent", Absent::Omitted, Absent::EmptyText),
+    ("reportingInstance", "reportingInstance", Absent::Omitted, Absent::EmptyText),
+    ("series", "series", Absent::Omitted, Absent::Omitted),
+    ("type", "type", Absent::Omitted, Absent::Omitted),
+];
+
+#[derive(Clone, Copy)]
+enum Absent {
+    /// The field is also left out if it is an empty string or zero.
+    Omitted,
+    Null,
+    EmptyMap,
+    EmptyText,
+}
+
 /// Converts an event from the events.k8s.io group to the core group.
 pub(crate) fn to_core(event: &Value) -> Value {
-    let mut core = Map::new();
-    core.insert("apiVersion".to_owned(), json!("v1"));
-    core.insert("kind".to_owned(), json!("Event"));
-    copy(event, "metadata", &mut core, "metadata");
-    keep(event, "regarding", &mut core, "involvedObject", json!({}));
-    copy_text(event, "reason", &mut core, "reason");
-    copy_text(event, "note", &mut core, "message");
-    keep(event, "deprecatedSource", &mut core, "source", json!({}));
-    keep(event, "deprecatedFirstTimestamp", &mut core, "firstTimestamp", Value::Null);
-    keep(event, "deprecatedLastTimestamp", &mut core, "lastTimestamp", Value::Null);
-    copy_count(event, "deprecatedCount", &mut core, "count");
-    copy_text(event, "type", &mut core, "type");
-    keep(event, "eventTime", &mut core, "eventTime", Value::Null);
-    copy(event, "series", &mut core, "series");
-    copy_text(event, "action", &mut core, "action");
-    copy(event, "related", &mut core, "related");
-    keep(event, "reportingController", &mut core, "reportingComponent", json!(""));
-    keep(event, "reportingInstance", &mut core, "reportingInstance", json!(""));
-    Value::Object(core)
+    convert(event, "v1", CONVERTED.map(|(own, core, _, absent)| (own, core, absent)))
 }
 
 /// Converts an event from the core group to the events.k8s.io group.
 pub(crate) fn from_core(core: &Value) -> Value {
-    let mut event = Map::new();
-    event.insert("apiVersion".to_owned(), json!("events.k8s.io/v1"));
-    event.insert("kind".to_owned(), json!("Event"));
-    copy(core, "metadata", &mut event, "metadata");
-    keep(core, "involvedObject", &mut event, "regarding", json!({}));
-    copy_text(core, "reason", &mut event, "reason");
-    copy_text(core, "message", &mut event, "note");
-    keep(core, "source", &mut event, "deprecatedSource", json!({}));
-    keep(core, "firstTimestamp", &mut event, "deprecatedFirstTimestamp", Value::Null);
-    keep(core, "lastTimestamp", &mut event, "deprecatedLastTimestamp", Value::Null);
-    copy_count(core, "count", &mut event, "deprecatedCount");
-    copy_text(core, "type", &mut event, "type");
-    keep(core, "eventTime", &mut event, "eventTime", Value::Null);
-    copy(core, "series", &mut event, "series");
-    copy_text(core, "action", &mut event, "action");
-    copy(core, "related", &mut event, "related");
-    copy_text(core, "reportingComponent", &mut event, "reportingController");
-    copy_text(core, "reportingInstance", &mut event, "reportingInstance");
-    Value::Object(event)
+    convert(core, "events.k8s.io/v1", CONVERTED.map(|(own, core, absent, _)| (core, own, absent)))
 }
 
-fn copy(from: &Value, name: &str, to: &mut Map, as_name: &str) {
-    if let Some(value) = at(from, name) {
-        to.insert(as_name.to_owned(), value.clone());
+fn convert(event: &Value, api_version: &str, fields: [(&str, &str, Absent); CONVERTED.len()]) -> Value {
+    let mut members = Vec::with_capacity(fields.len() + 2);
+    members.extend([("apiVersion".into(), json!(api_version)), ("kind".into(), json!("Event"))]);
+    for (from, to, absent) in fields {
+        let value = match (at(event, from), absent) {
+            (None, Absent::Omitted) => continue,
+            (Some(value), Absent::Omitted) if value.as_str() == Some("") || value.as_i64() == Some(0) => {
+                continue;
+            }
+            (Some(value), _) => value.clone(),
+            (None, Absent::Null) => Value::Null,
+            (None, Absent::EmptyMap) => json!({}),
+            (None, Absent::EmptyText) => json!(""),
+        };
+        members.push((to.into(), value));
     }
-}
-
-/// Copies a string unless it is empty.
-fn copy_text(from: &Value, name: &str, to: &mut Map, as_name: &str) {
-    let text = str_at(from, name);
-    if !text.is_empty() {
-        to.insert(as_name.to_owned(), json!(text));
-    }
-}
-
-/// Copies a number unless it is zero.
-fn copy_count(from: &Value, name: &str, to: &mut Map, as_name: &str) {
-    let count = int_at(from, name).unwrap_or(0);
-    if count != 0 {
-        to.insert(as_name.to_owned(), json!(count));
-    }
-}
-
-/// Copies a value, or sets `absent` when there is none.
-fn keep(from: &Value, name: &str, to: &mut Map, as_name: &str, absent: Value) {
-    to.insert(as_name.to_owned(), at(from, name).cloned().unwrap_or(absent));
+    Value::Object(Map::split_off(&mut members, 0))
 }
 
 #[cfg(test)]

@@ -10,60 +10,60 @@ const COUNT_MAX: usize = 1000;
 const BYTES_MAX: usize = 1 << 20;
 
 /// The first errors of an object. Errors that are added to a full list are dropped, so a list is never empty by mistake.
+///
+/// Almost all lists are empty. Such a list is a null pointer, which costs nothing to return, to append and to drop.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Errors {
+pub struct Errors(Option<Box<List>>);
+
+#[derive(Debug, Clone, Default, PartialEq)]
+struct List {
     kept: Vec<Error>,
     bytes: usize,
 }
 
+/// The errors of a list, by value.
+pub struct IntoIter(Option<Box<std::vec::IntoIter<Error>>>);
+
 impl Errors {
     /// No errors.
+    #[inline]
     pub const fn new() -> Self {
-        Self { kept: Vec::new(), bytes: 0 }
+        Self(None)
+    }
+
+    /// Whether there is no error.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_none()
     }
 
     /// Whether further errors are dropped. A loop can then stop.
     pub fn is_full(&self) -> bool {
-        self.kept.len() >= COUNT_MAX || self.bytes >= BYTES_MAX
+        self.len() >= COUNT_MAX || self.bytes() >= BYTES_MAX
     }
 
     /// The memory of the texts and values of the errors.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.0.as_ref().map_or(0, |list| list.bytes)
     }
 
     /// Adds an error at the end.
+    #[cold]
     pub fn push(&mut self, error: Error) {
-        self.insert(self.kept.len(), error);
+        self.insert(self.len(), error);
     }
 
     /// Adds an error at a position.
     pub(crate) fn insert(&mut self, index: usize, error: Error) {
         if !self.is_full() {
-            self.bytes += error.bytes();
-            self.kept.insert(index, error);
+            let list = self.0.get_or_insert_default();
+            list.bytes += error.bytes();
+            list.kept.insert(index, error);
         }
     }
-}
 
-impl Deref for Errors {
-    type Target = [Error];
-
-    fn deref(&self) -> &[Error] {
-        &self.kept
-    }
-}
-
-impl DerefMut for Errors {
-    fn deref_mut(&mut self) -> &mut [Error] {
-        &mut self.kept
-    }
-}
-
-/// The iterator is not advanced once the list is full.
-impl Extend<Error> for Errors {
-    fn extend<T: IntoIterator<Item = Error>>(&mut self, errors: T) {
-        let mut errors = errors.into_iter();
+    #[inline(never)]
+    fn append(&mut self, mut errors: impl Iterator<Item = Error>) {
         while !self.is_full()
             && let Some(error) = errors.next()
         {
@@ -72,7 +72,33 @@ impl Extend<Error> for Errors {
     }
 }
 
+impl Deref for Errors {
+    type Target = [Error];
+
+    fn deref(&self) -> &[Error] {
+        self.0.as_ref().map_or(&[], |list| &list.kept)
+    }
+}
+
+impl DerefMut for Errors {
+    fn deref_mut(&mut self) -> &mut [Error] {
+        self.0.as_mut().map_or(&mut [], |list| &mut list.kept)
+    }
+}
+
+/// The iterator is not advanced once the list is full.
+impl Extend<Error> for Errors {
+    #[inline]
+    fn extend<T: IntoIterator<Item = Error>>(&mut self, errors: T) {
+        let errors = errors.into_iter();
+        if errors.size_hint().1 != Some(0) {
+            self.append(errors);
+        }
+    }
+}
+
 impl FromIterator<Error> for Errors {
+    #[inline]
     fn from_iter<T: IntoIterator<Item = Error>>(errors: T) -> Self {
         let mut list = Self::new();
         list.extend(errors);
@@ -81,17 +107,38 @@ impl FromIterator<Error> for Errors {
 }
 
 impl From<Error> for Errors {
+    #[cold]
     fn from(error: Error) -> Self {
-        Self { bytes: error.bytes(), kept: vec![error] }
+        Self(Some(Box::new(List { bytes: error.bytes(), kept: vec![error] })))
     }
 }
 
 impl IntoIterator for Errors {
     type Item = Error;
-    type IntoIter = std::vec::IntoIter<Error>;
+    type IntoIter = IntoIter;
 
-    fn into_iter(self) -> Self::IntoIter {
-        self.kept.into_iter()
+    #[inline]
+    fn into_iter(self) -> IntoIter {
+        #[cold]
+        #[expect(clippy::boxed_local, reason = "the callers should not contain the code that frees the box")]
+        fn unpack(list: Box<List>) -> Box<std::vec::IntoIter<Error>> {
+            Box::new(list.kept.into_iter())
+        }
+        IntoIter(self.0.map(unpack))
+    }
+}
+
+impl Iterator for IntoIter {
+    type Item = Error;
+
+    #[inline]
+    fn next(&mut self) -> Option<Error> {
+        self.0.as_mut()?.next()
+    }
+
+    #[inline]
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (0, self.0.is_none().then_some(0))
     }
 }
 
@@ -100,7 +147,7 @@ impl<'a> IntoIterator for &'a Errors {
     type IntoIter = std::slice::Iter<'a, Error>;
 
     fn into_iter(self) -> Self::IntoIter {
-        self.kept.iter()
+        self.iter()
     }
 }
 

@@ -104,10 +104,8 @@ fn validate_spec(obj: &Value) -> Errors {
         let value = internal::bad_value("*FlowDistinguisherMethod", Some(method));
         errors.push(field::not_supported(&path.child("distinguisherMethod").child("type"), value, METHODS));
     }
-    let (level, level_path) = (
-        str_at(obj, "spec.priorityLevelConfiguration.name"),
-        path.child("priorityLevelConfiguration").child("name"),
-    );
+    let level = str_at(obj, "spec.priorityLevelConfiguration.name");
+    let level_path = path.child("priorityLevelConfiguration.name");
     if level.is_empty() {
         errors.push(field::required(&level_path, "must reference a priority level"));
     } else {

@@ -34,7 +34,9 @@ fn validate_conditions(obj: &Value) -> Errors {
     let mut seen = HashSet::new();
     let mut errors = Errors::new();
     for (index, condition) in list_at(obj, "status.conditions").iter().enumerate() {
-        let (name, path) = (str_at(condition, "type"), path.index(index).child("type"));
+        let name = str_at(condition, "type");
+        let path = path.index(index);
+        let path = path.child("type");
         if !seen.insert(name) {
             errors.push(field::duplicate(&path, name));
         }

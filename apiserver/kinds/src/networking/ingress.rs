@@ -69,7 +69,8 @@ impl Strategy for Ingresses {
         if let (Some(old_style), Some(class)) = (class_annotation(obj), class)
             && old_style != class
         {
-            let path = Path::new("annotations").child(CLASS_ANNOTATION);
+            let path = Path::new("annotations");
+            let path = path.child(CLASS_ANNOTATION);
             let text = "must match `ingressClassName` when both are specified";
             errors.push(field::invalid(&path, old_style, text));
         }
@@ -233,7 +234,7 @@ fn validate_rule(rule: &Value, leniency: Leniency, path: &Path) -> Errors {
 
 fn validate_rule_value(rule: &Value, path: &Path) -> Errors {
     let Some(http) = at(rule, "http") else { return Errors::new() };
-    let path = path.child("http").child("paths");
+    let path = path.child("http.paths");
     let paths = list_at(http, "paths");
     let mut errors = Errors::new();
     if paths.is_empty() {
@@ -346,7 +347,8 @@ fn validate_status(new: &Value, old: &Value) -> Errors {
     let stored: BTreeSet<&str> = list_at(old, INGRESS).iter().map(|ingress| str_at(ingress, "ip")).collect();
     let mut errors = Errors::new();
     for (index, ingress) in list_at(new, INGRESS).iter().enumerate() {
-        let path = Path::new(INGRESS).index(index);
+        let path = Path::new(INGRESS);
+        let path = path.index(index);
         let (ip, hostname) = (str_at(ingress, "ip"), str_at(ingress, "hostname"));
         if !ip.is_empty() {
             errors.extend(validate_legacy_ip(&path.child("ip"), ip, Strictness::Strict, &stored));

@@ -74,6 +74,7 @@ impl Strategy for NetworkPolicies {
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
         for (block, path) in ip_blocks(new) {
+            let path = Path::new(&path);
             warnings.extend(cidr_warnings(&path.child("cidr"), str_at(block, "cidr")));
             for (index, except) in strings_at(block, "except").into_iter().enumerate() {
                 warnings.extend(cidr_warnings(&path.child("except").index(index), except));
@@ -100,14 +101,18 @@ struct Options<'a> {
 }
 
 /// All peers that are IP blocks, with their paths.
-fn ip_blocks(obj: &Value) -> Vec<(&Value, Path)> {
+fn ip_blocks(obj: &Value) -> Vec<(&Value, String)> {
     let mut blocks = Vec::new();
     for (rules, peers) in DIRECTIONS {
-        let path = Path::new("spec").child(rules);
+        let path = Path::new("spec");
+        let path = path.child(rules);
         for (index, rule) in list_at(obj, &format!("spec.{rules}")).iter().enumerate() {
-            let path = path.index(index).child(peers);
+            let path = path.index(index);
+            let path = path.child(peers);
             for (index, peer) in list_at(rule, peers).iter().enumerate() {
-                blocks.extend(at(peer, "ipBlock").map(|block| (block, path.index(index).child("ipBlock"))));
+                blocks.extend(
+                    at(peer, "ipBlock").map(|block| (block, path.index(index).child("ipBlock").to_string())),
+                );
             }
         }
     }
@@ -225,7 +230,7 @@ fn validate_block(block: &Value, stored: &BTreeSet<&str>, path: &Path) -> Errors
     let mut errors = validate_legacy_cidr(&cidr_path, cidr, Strictness::Strict, stored);
     let Some(outer) = parse_sloppy(cidr) else { return errors };
     for (index, except) in strings_at(block, "except").into_iter().enumerate() {
-        let path = path.child("except").index(index);
+        let path = path.item("except", index);
         errors.extend(validate_legacy_cidr(&path, except, Strictness::Strict, stored));
         if parse_sloppy(except).is_some_and(|inner| !is_strictly_within(inner, outer)) {
             errors.push(field::invalid(&path, except, "must be a strict subset of `cidr`"));

@@ -154,9 +154,13 @@ impl Policy {
     ) -> Policy {
         let own: Vec<(&str, &str)> =
             labels.into_iter().filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value))).collect();
+        if own.is_empty() {
+            let Defaults { enforce, audit, warn } = defaults;
+            return Policy { enforce, audit, warn, errors: Errors::new() };
+        }
         let value = |name: &str| own.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
         let mut errors = Errors::new();
-        let mut mode = |name: &str, mut standard: Standard, fallback: Level| {
+        let mut mode = |name: &str, key: &str, mut standard: Standard, fallback: Level| {
             let level = value(name).map(Level::parse);
             if let Some(level) = level {
                 standard.level = level.unwrap_or_else(|text| {
@@ -164,18 +168,19 @@ impl Policy {
                     fallback
                 });
             }
-            let (key, is_given) = (format!("{name}-version"), level.is_some());
-            if let Some(version) = value(&key).map(Version::parse) {
+            let is_given = level.is_some();
+            if let Some(version) = value(key).map(Version::parse) {
                 standard.version = version.unwrap_or_else(|text| {
-                    errors.push(invalid_label(&key, value(&key), text));
+                    errors.push(invalid_label(key, value(key), text));
                     Version::Latest
                 });
             }
             (standard, is_given, level.is_some_and(|level| level.is_ok()))
         };
-        let (enforce, _, is_enforced) = mode("enforce", defaults.enforce, Level::Restricted);
-        let (audit, ..) = mode("audit", defaults.audit, Level::Privileged);
-        let (mut warn, has_warn, _) = mode("warn", defaults.warn, Level::Privileged);
+        let (enforce, _, is_enforced) =
+            mode("enforce", "enforce-version", defaults.enforce, Level::Restricted);
+        let (audit, ..) = mode("audit", "audit-version", defaults.audit, Level::Privileged);
+        let (mut warn, has_warn, _) = mode("warn", "warn-version", defaults.warn, Level::Privileged);
         // If only `enforce` is specified, clients also get warnings for objects with a pod template.
         if !has_warn && is_enforced && enforce.level > warn.level {
             warn.level = enforce.level;

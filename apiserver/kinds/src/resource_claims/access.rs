@@ -8,19 +8,19 @@ use crate::field::Path;
 use crate::tree::{at, bool_at, list_at, str_at, strings_at};
 
 /// The path of a request for admin access in a claim or a template.
-pub fn admin_request(obj: &Value) -> Option<Path> {
+pub fn admin_request(obj: &Value) -> Option<String> {
     let spec = if at(obj, "spec.spec").is_some() { "spec.spec" } else { "spec" };
     let requests = list_at(obj, &format!("{spec}.devices.requests"));
     let index = requests.iter().position(|request| bool_at(request, "exactly.adminAccess") == Some(true))?;
-    Some(Path::new("spec.devices.requests").index(index).child("adminAccess"))
+    Some(Path::new("spec.devices.requests").index(index).child("adminAccess").to_string())
 }
 
 /// The path of a device that was allocated with admin access.
-pub fn admin_result(claim: &Value) -> Option<Path> {
+pub fn admin_result(claim: &Value) -> Option<String> {
     const RESULTS: &str = "status.allocation.devices.results";
     let results = list_at(claim, RESULTS);
     let index = results.iter().position(|result| bool_at(result, "adminAccess") == Some(true))?;
-    Some(Path::new(RESULTS).index(index).child("adminAccess"))
+    Some(Path::new(RESULTS).index(index).child("adminAccess").to_string())
 }
 
 /// The node of the claim's devices, if they are all on one node.

@@ -212,7 +212,7 @@ pub(super) fn binding_conditions(owner: &Value, path: &Path) -> Errors {
     }
     let mut seen_failed = BTreeSet::new();
     for (index, name) in failed.iter().enumerate() {
-        let path = path.child(FAILED).index(index);
+        let path = path.item(FAILED, index);
         if !seen_failed.insert(*name) {
             errors.push(field::duplicate(&path, *name));
         }

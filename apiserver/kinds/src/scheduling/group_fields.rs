@@ -24,7 +24,7 @@ pub(super) fn policy(group: &Value, path: &Path) -> Errors {
         _ => None,
     };
     let mut errors = Errors::from_iter(union.map(|(value, text)| field::invalid(&path, value, text)));
-    let path = path.child("gang").child("minCount");
+    let path = path.child("gang.minCount");
     match gang.map(|gang| int_at(gang, "minCount").unwrap_or(0)) {
         Some(0) => errors.push(field::required(&path, "")),
         Some(count @ ..0) => errors.push(field::invalid(&path, count, "must be greater than or equal to 1")),

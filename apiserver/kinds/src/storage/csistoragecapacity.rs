@@ -43,7 +43,8 @@ impl Strategy for CsiStorageCapacities {
         for (index, expression) in list_at(new, "nodeTopology.matchExpressions").iter().enumerate() {
             let key = str_at(expression, "key");
             if let Some(text) = old_node_label(key) {
-                let path = path.child("matchExpressions").index(index).child("key");
+                let path = path.item("matchExpressions", index);
+                let path = path.child("key");
                 warnings.push(format!("{path}: {key} is {text}"));
             }
         }

@@ -69,7 +69,9 @@ impl Strategy for StorageClasses {
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
         for (index, term) in list_at(new, "allowedTopologies").iter().enumerate() {
-            let path = Path::new("allowedTopologies").index(index).child("matchLabelExpressions");
+            let path = Path::new("allowedTopologies");
+            let path = path.index(index);
+            let path = path.child("matchLabelExpressions");
             for (index, expression) in list_at(term, "matchLabelExpressions").iter().enumerate() {
                 if let Some(text) = old_node_label(str_at(expression, "key")) {
                     warnings.push(format!("{}: {text}", path.index(index).child("key")));
@@ -146,7 +148,9 @@ fn allowed_topologies(obj: &Value) -> Errors {
     let mut left = REPEATS_MAX;
     let mut errors = Errors::new();
     for (index, term) in terms.iter().enumerate() {
-        let path = Path::new("allowedTopologies").index(index).child("matchLabelExpressions");
+        let path = Path::new("allowedTopologies");
+        let path = path.index(index);
+        let path = path.child("matchLabelExpressions");
         let (allowed, own) = topology_term(term, &path);
         errors.extend(own);
         let times = seen.entry(allowed).or_default();

@@ -15,7 +15,7 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
     let before = old.and_then(|old| annotation(old, INTERVAL));
     let Some(text) = annotation(object, INTERVAL).filter(|text| before != Some(text)) else { return Ok(()) };
     interval(text).map(drop).map_err(|why| {
-        let path = field::Path::new("metadata").child("annotations");
+        let path = field::Path::new("metadata.annotations");
         let error = field::invalid(&path.key(INTERVAL), text, why);
         ApiError::invalid("", "PersistentVolumeClaim", tree::str_at(object, "metadata.name"), &[error])
     })

@@ -51,7 +51,7 @@ pub(super) fn check(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> A
     Err(ApiError::invalid(group, word, tree::str_at(object, "metadata.name"), &errors))
 }
 
-fn admin_error(review: &Review<'_>, object: &Tree, requested: Option<Path>) -> Option<field::Error> {
+fn admin_error(review: &Review<'_>, object: &Tree, requested: Option<String>) -> Option<field::Error> {
     let path = requested?;
     let namespace = review.objects().core("namespaces", "", tree::str_at(object, "metadata.namespace"));
     let labels = namespace.as_ref().and_then(|namespace| tree::map_at(namespace, "metadata.labels"));
@@ -60,7 +60,7 @@ fn admin_error(review: &Review<'_>, object: &Tree, requested: Option<Path>) -> O
         let text = format!(
             "admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace"
         );
-        field::forbidden(&path, text)
+        field::forbidden(&Path::new(&path), text)
     })
 }
 

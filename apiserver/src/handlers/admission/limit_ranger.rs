@@ -9,6 +9,8 @@ use kinds::core::limits;
 use kinds::{Subresource, tree};
 use schema::Tree;
 
+const RANGES: &str = "limitranges";
+
 pub(super) fn mutate(review: &Review<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
     if review.kind.resource.plural == "pods" && applies(review, old) {
         limits::default_pod(object, &ranges(review));
@@ -28,19 +30,20 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
 
 /// Applies to new pods, resizes of pods, and new or changed claims, but not to objects that are being deleted.
 fn applies(review: &Review<'_>, old: Option<&Tree>) -> bool {
-    if !review.kind.resource.group.is_empty()
-        || old.is_some_and(|old| tree::at(old, "metadata.deletionTimestamp").is_some())
-    {
-        return false;
-    }
-    matches!(
-        (review.kind.resource.plural.as_str(), review.sub, review.operation),
-        ("pods" | "persistentvolumeclaims", Subresource::None, Operation::Create)
-            | ("persistentvolumeclaims", Subresource::None, Operation::Update)
-            | ("pods", Subresource::Resize, Operation::Update)
-    )
+    let is_limited = review.kind.resource.group.is_empty()
+        && matches!(
+            (review.kind.resource.plural.as_str(), review.sub, review.operation),
+            ("pods" | "persistentvolumeclaims", Subresource::None, Operation::Create)
+                | ("persistentvolumeclaims", Subresource::None, Operation::Update)
+                | ("pods", Subresource::Resize, Operation::Update)
+        );
+    is_limited && old.is_none_or(|old| tree::at(old, "metadata.deletionTimestamp").is_none())
 }
 
 fn ranges(review: &Review<'_>) -> Vec<Tree> {
-    review.objects().in_namespace("", "limitranges", &review.context.info.namespace)
+    let namespace = review.context.info.namespace.as_str();
+    if review.view.count(RANGES, Some(namespace)) == 0 {
+        return Vec::new();
+    }
+    review.objects().in_namespace("", RANGES, namespace)
 }

@@ -71,7 +71,9 @@ use crate::resources::status::ApiResult;
 use crate::resources::storage::objects::Objects;
 use crate::state::context::Context;
 pub(crate) use crate::state::reviewers::Operation;
-use crate::state::reviewers::{Attempts, Cluster, NoteLists, Notes, Plugins, Reviewer, Write, WriteTarget};
+use crate::state::reviewers::{
+    Attempts, Cluster, NoteLists, Notes, Phase, Plugins, Reviewer, Write, WriteTarget,
+};
 use crate::state::switches::Plugin;
 pub(crate) use connections::ask_to_connect;
 use kinds::Subresource;
@@ -140,22 +142,21 @@ impl<'a> WriteAttributes<'a> {
         WriteTarget { kind, sub, operation, namespace: context.namespace(), cluster }
     }
 
-    /// The reviewers that may change the object, usually none.
-    fn mutating(&self) -> Vec<&'a Arc<dyn Reviewer>> {
-        let target = self.target();
-        self.context.server.reviewers.iter().filter(|reviewer| reviewer.mutates(&target)).collect()
-    }
-
-    /// The reviewers that may refuse the write, usually none.
-    fn validating(&self) -> Vec<&'a Arc<dyn Reviewer>> {
-        let target = self.target();
-        self.context.server.reviewers.iter().filter(|reviewer| reviewer.validates(&target)).collect()
+    /// The reviewers that may change the object or refuse the write, usually none.
+    fn reviewers(&self, phase: Phase) -> Vec<&'a Arc<dyn Reviewer>> {
+        let server = &self.context.server;
+        let view = server.store.view();
+        let configured = server.reviewers.iter().filter(|reviewer| reviewer.is_configured(&view, phase));
+        let concerned = configured.filter(|reviewer| match phase {
+            Phase::Mutating => reviewer.mutates(&self.target()),
+            Phase::Validating => reviewer.validates(&self.target()),
+        });
+        concerned.collect()
     }
 
     /// Whether any reviewer may change the object.
     pub(crate) fn is_mutated(&self) -> bool {
-        let target = self.target();
-        self.context.server.reviewers.iter().any(|reviewer| reviewer.mutates(&target))
+        !self.reviewers(Phase::Mutating).is_empty()
     }
 
     fn write(&self, notes: &'a Notes, plugins: &'a Plugins<'a>) -> Write<'a> {
@@ -185,7 +186,7 @@ pub(crate) async fn ask_to_mutate(
     old: Option<&Tree>,
     tries: &mut Attempts,
 ) -> ApiResult<Tree> {
-    let reviewers = subject.mutating();
+    let reviewers = subject.reviewers(Phase::Mutating);
     if reviewers.is_empty() {
         return Ok(object);
     }
@@ -215,7 +216,7 @@ pub(crate) async fn ask_to_validate(
     old: Option<&Tree>,
     tries: &mut Attempts,
 ) -> ApiResult<()> {
-    let reviewers = subject.validating();
+    let reviewers = subject.reviewers(Phase::Validating);
     if reviewers.is_empty() {
         return Ok(());
     }
@@ -235,7 +236,7 @@ pub(crate) async fn ask_to_delete(
     old: &Tree,
     tries: &mut Attempts,
 ) -> ApiResult<()> {
-    let reviewers = subject.mutating();
+    let reviewers = subject.reviewers(Phase::Mutating);
     if !reviewers.is_empty() {
         let notes = Notes::default();
         let _span = subject.context.span("mutating admission");
@@ -252,7 +253,7 @@ pub(crate) async fn ask_to_delete(
 /// Asks the reviewers about an object that is not stored itself, such as a binding, a review or the options of a
 /// connection. Returns it with their changes.
 pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> ApiResult<Tree> {
-    let (mutating, validating) = (subject.mutating(), subject.validating());
+    let (mutating, validating) = (subject.reviewers(Phase::Mutating), subject.reviewers(Phase::Validating));
     if mutating.is_empty() && validating.is_empty() {
         return Ok(object);
     }

@@ -36,13 +36,13 @@ pub(super) fn admit(review: &mut Review<'_>, object: &Tree) -> ApiResult<()> {
     if !review.kind.resource.namespaced || review.operation != Operation::Create || !review.kind.is_stored() {
         return Ok(());
     }
-    let namespace = info.namespace.clone();
-    let resource = GroupResource::new("", "namespaces");
+    let namespace = info.namespace.as_str();
     let Objects { codec, view, .. } = review.objects();
-    let stored =
-        view.find("namespaces", "", &namespace).ok_or_else(|| ApiError::not_found(&resource, &namespace))?;
+    let stored = view
+        .find("namespaces", "", namespace)
+        .ok_or_else(|| ApiError::not_found(&GroupResource::new("", "namespaces"), namespace))?;
     if is_in_phase(&stored.object, "Terminating") || codec.deleted(&stored.object)?.is_some() {
-        return Err(terminating(review.kind, object, &namespace));
+        return Err(terminating(review.kind, object, namespace));
     }
     let key = stored.object.key.clone();
     let (name, value) = active(&stored.object);

@@ -93,7 +93,9 @@ pub(super) fn refuse_privileged(review: &Review<'_>, object: &Tree) -> ApiResult
     for list in CONTAINERS {
         for (index, container) in tree::list_at(spec, list).iter().enumerate() {
             if tree::bool_at(container, "securityContext.privileged") == Some(true) {
-                let path = field::Path::new(place).child(list).index(index).child("securityContext");
+                let path = field::Path::new(place);
+                let path = path.item(list, index);
+                let path = path.child("securityContext");
                 errors.push(field::forbidden(&path.child("privileged"), "disallowed by cluster policy"));
             }
         }

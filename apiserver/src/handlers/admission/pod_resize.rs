@@ -9,12 +9,14 @@ use kinds::{Subresource, tree};
 use schema::Tree;
 
 pub(super) fn validate(review: &Review<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    let resizes = review.sub == Subresource::Resize && review.operation == Operation::Update;
+    if review.sub != Subresource::Resize || review.operation != Operation::Update {
+        return Ok(());
+    }
     let node_name = tree::str_at(pod, "spec.nodeName");
     let changes = old.is_some_and(|old| {
         tree::int_at(old, "metadata.generation") != tree::int_at(pod, "metadata.generation")
     });
-    if !resizes || node_name.is_empty() || !changes {
+    if node_name.is_empty() || !changes {
         return Ok(());
     }
     let (resource, name) = (&review.kind.group_resource, tree::str_at(pod, "metadata.name"));

@@ -11,7 +11,6 @@ use kinds::pod_security::{
     self as standards, Level, Policy, Standard, Subject, details, reasons, violations,
 };
 use kinds::{Subresource, field, tree};
-use mvcc::Key;
 use schema::Tree;
 use schema::go::quote;
 use std::collections::{BTreeMap, HashSet};
@@ -33,7 +32,7 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
 }
 
 fn policy_of(review: &Review<'_>, namespace: &str) -> Option<Policy> {
-    let entry = review.view.entry(&Key::new("namespaces", "", namespace))?;
+    let entry = review.view.find("namespaces", "", namespace)?;
     let defaults = review.context.server.settings.load().pod_security.defaults;
     Some(Policy::with_defaults(entry.object.labels.iter().map(|(key, value)| (&**key, &**value)), defaults))
 }

@@ -33,9 +33,9 @@ pub(super) fn mutate(review: &Review<'_>, object: &mut Tree, old: Option<&Tree>)
 }
 
 pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    let name = tree::str_at(old.unwrap_or(object), "metadata.name");
-    let forbidden = |why: String| ApiError::forbidden(&review.kind.group_resource, name, why);
-    if review.is_core("configmaps") && review.context.namespace() == "kube-system" && name == NAME {
+    let name = || tree::str_at(old.unwrap_or(object), "metadata.name");
+    let forbidden = |why: String| ApiError::forbidden(&review.kind.group_resource, name(), why);
+    if review.is_core("configmaps") && review.context.namespace() == "kube-system" && name() == NAME {
         return refusal_of_mark(review, object, old).map_or(Ok(()), |why| Err(forbidden(why)));
     }
     let (reach, resource) = (review.context.server.reach(), &*review.kind.stored_as);

@@ -30,18 +30,18 @@ const DEVICES: &str = "resource.k8s.io";
 const MANAGER: &str = "kube-apiserver";
 
 pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    let namespace = review.context.info.namespace.clone();
-    let settings = review.context.server.settings.load();
+    let context = review.context;
+    let namespace = context.info.namespace.as_str();
+    if review.operation == Operation::Delete || namespace.is_empty() || !review.kind.resource.namespaced {
+        return Ok(());
+    }
+    let settings = context.server.settings.load();
     // Most namespaces have no quota, which costs one count.
-    if review.operation == Operation::Delete
-        || namespace.is_empty()
-        || !review.kind.resource.namespaced
-        || (settings.required_quotas.is_empty() && review.view.count(QUOTAS, Some(&namespace)) == 0)
-    {
+    if settings.required_quotas.is_empty() && review.view.count(QUOTAS, Some(namespace)) == 0 {
         return Ok(());
     }
     let resource = &review.kind.resource;
-    let related = StoredObjects { objects: review.objects(), namespace: &namespace };
+    let related = StoredObjects { objects: review.objects(), namespace };
     let write = Write {
         group: &resource.group,
         plural: &resource.plural,
@@ -55,9 +55,9 @@ pub(super) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
         return Ok(());
     }
     let quotas =
-        review.objects().core_where(QUOTAS, &namespace, |json| may_limit(json, write.group, write.plural));
+        review.objects().core_where(QUOTAS, namespace, |json| may_limit(json, write.group, write.plural));
     let name = tree::str_at(object, "metadata.name");
-    let all = || review.objects().in_namespace("", QUOTAS, &namespace);
+    let all = || review.objects().in_namespace("", QUOTAS, namespace);
     quota::check_required(&settings.required_quotas, &write, all).map_err(|uncovered| match uncovered {
         Uncovered::Resources(text) => ApiError::forbidden(&review.kind.group_resource, name, text),
         Uncovered::Scopes(text) => ApiError::Plain(text),

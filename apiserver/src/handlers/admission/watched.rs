@@ -23,11 +23,16 @@ impl<T: Default> WatchedValue<T> {
         Self { resources, current: ArcSwap::default(), known: AtomicU64::new(0), watchers: Mutex::default() }
     }
 
+    /// Whether there are objects to make a value from.
+    pub(super) fn exists(&self, view: &View) -> bool {
+        self.resources.first().is_some_and(|resource| view.count(resource, None) > 0)
+    }
+
     /// The value after all writes applied so far; `None` if there are no objects. `make` gets the previous value, so that it
     /// can keep what has not changed.
     pub(super) fn current(&self, cluster: &Cluster<'_>, make: impl FnOnce(&View, &T) -> T) -> Option<Arc<T>> {
         let view = cluster.store.view();
-        if view.count(self.resources.first()?, None) == 0 {
+        if !self.exists(&view) {
             return None;
         }
         if self.known.load(Ordering::Acquire) < view.revision().0 {

@@ -53,7 +53,7 @@ struct Evaluator {
 /// The value that a rule checks.
 struct Subject<'a> {
     node: &'a Node,
-    path: &'a Path,
+    path: &'a Path<'a>,
     value: &'a Value,
     has_old: bool,
     ratchet: Ratchet<'a>,
@@ -67,8 +67,8 @@ impl Subject<'_> {
 }
 
 /// The path of the whole object has its own text in errors.
-fn shown(path: &Path) -> Path {
-    if path.as_str().is_empty() { Path::new(NOWHERE) } else { path.clone() }
+fn shown<'a>(path: &Path<'a>) -> Path<'a> {
+    if path.to_string().is_empty() { Path::new(NOWHERE) } else { *path }
 }
 
 /// Counts the visit of a value or a rule, and further steps.
@@ -222,8 +222,7 @@ impl Evaluator {
         variables: &Variables<'_>,
     ) -> Result<(), BudgetExhausted> {
         visit((rule.title.len() + subject.value.as_str().map_or(0, str::len)) / 4 + 2 * VISIT)?;
-        let path =
-            rule.field.as_ref().map_or_else(|| subject.path.clone(), |field| subject.path.child(field));
+        let path = rule.field.as_ref().map_or(*subject.path, |field| subject.path.child(field));
         let is_ignored = !rule.uses_old() && subject.ratchet.is_unchanged();
         let message = match &rule.message_program {
             Ok(Some(program)) => self.message(program, rule, variables),
@@ -244,7 +243,13 @@ impl Evaluator {
             _ => subject.value.into(),
         };
         let detail = if rule.reason == ErrorType::Duplicate { String::new() } else { detail };
-        list.push(Error { ty: rule.reason, bad_value: value, ..field::invalid(&shown(&path), "", detail) });
+        if !list.is_full() {
+            list.push(Error {
+                ty: rule.reason,
+                bad_value: value,
+                ..field::invalid(&shown(&path), "", detail)
+            });
+        }
         Ok(())
     }
 

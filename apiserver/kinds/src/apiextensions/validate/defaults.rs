@@ -23,9 +23,9 @@ fn below(schema: &Structural, tree: &Value, path: &Path, budget: &mut Option<u64
         if !schema.is_pruned(default) {
             errors.push(field::invalid(&place, default, "must not have unknown fields"));
         }
-        let mut found = embedded::validate(schema, default, place.as_str());
+        let mut found = embedded::validate(schema, default, &place.to_string());
         if found.is_empty() {
-            found = value::validate(schema, default, None, place.as_str());
+            found = value::validate(schema, default, None, &place.to_string());
         }
         if found.is_empty() && schema.has_rules {
             found = break_rules(schema, tree, default, &place, budget);

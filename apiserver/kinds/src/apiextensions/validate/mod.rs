@@ -153,7 +153,7 @@ fn spec_fields(obj: &Value, old: Option<&Value>) -> Errors {
         }
     }
     for (index, version) in versions.iter().enumerate() {
-        let place = path.child("versions").index(index);
+        let place = path.item("versions", index);
         errors.extend(label(str_at(version, "name"), &place.child("name")));
         errors.extend(version::deprecation(version, &place.child("deprecationWarning")));
         if let Some(own) = schema.own(version) {

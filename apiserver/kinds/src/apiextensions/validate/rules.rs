@@ -27,7 +27,7 @@ pub(super) fn validate(schema: &Value, path: &Path, wrong: &[Error], unchanged: 
     if rules.total > limits::DEFINITION_ESTIMATE {
         let text =
             "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-        errors.extend(rules.expensive.iter().map(|(_, path)| field::forbidden(path, text)));
+        errors.extend(rules.expensive.iter().map(|(_, path)| field::forbidden(&Path::new(path), text)));
         let name = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
         errors.push(field::forbidden(path, too_expensive(name, rules.total, limits::DEFINITION_ESTIMATE)));
     }
@@ -39,7 +39,7 @@ struct Scope {
     /// How many values the schemas above allow; `None` if they do not limit the number.
     values_max: Option<u64>,
     /// The closest list to the root whose items have no predecessors.
-    unrelated: Option<Path>,
+    unrelated: Option<String>,
     is_resource: bool,
 }
 
@@ -50,7 +50,7 @@ struct Rules<'a> {
     errors: Errors,
     total: u64,
     /// The rules with the highest cost, in descending order.
-    expensive: Vec<(u64, Path)>,
+    expensive: Vec<(u64, String)>,
 }
 
 impl Rules<'_> {
@@ -62,7 +62,7 @@ impl Rules<'_> {
                 continue;
             }
             let has_relatives = !is_item || str_at(schema, "x-kubernetes-list-type") == "map";
-            let unrelated = scope.unrelated.clone().or_else(|| (!has_relatives).then(|| path.clone()));
+            let unrelated = scope.unrelated.clone().or_else(|| (!has_relatives).then(|| path.to_string()));
             let is_resource = at(child, "x-kubernetes-embedded-resource") == Some(&Value::Bool(true));
             self.below(child, &path.child(&name), &Scope { values_max, unrelated, is_resource });
         }
@@ -87,7 +87,7 @@ impl Rules<'_> {
 
     /// Whether there are other errors at a path or below it.
     fn is_wrong(&self, path: &Path) -> bool {
-        let path = path.as_str();
+        let path = &*path.to_string();
         let mut next = self.wrong.range::<str, _>((Bound::Included(path), Bound::Unbounded));
         next.next().is_some_and(|field| field.starts_with(path))
     }
@@ -136,7 +136,7 @@ impl Rules<'_> {
         self.total = self.total.saturating_add(cost);
         if cost >= limits::DEFINITION_ESTIMATE / 100 {
             let place = self.expensive.partition_point(|(other, _)| *other >= cost);
-            self.expensive.insert(place, (cost, path.clone()));
+            self.expensive.insert(place, (cost, path.to_string()));
             self.expensive.truncate(EXPENSIVE_MAX);
         }
     }

@@ -309,7 +309,8 @@ fn nullable_items(schema: &Value, path: &Path) -> Errors {
     let required = BTreeSet::from_iter(strings_at(items, "required"));
     for key in keys {
         let Some(property) = items.get("properties").and_then(|all| all.get(key)) else { continue };
-        let place = place.child("properties").key(key);
+        let place = place.child("properties");
+        let place = place.key(key);
         let why = "this property is in x-kubernetes-list-map-keys, so it";
         if !required.contains(&key) && at(property, "default").is_none() {
             let text = format!("{why} must have a default or be a required property");
@@ -332,7 +333,7 @@ fn expressions(schema: &Value, path: &Path) -> Errors {
     let has_lines = |text: &str| text.contains(['\n', '\r']);
     let mut errors = Errors::new();
     for (index, rule) in rules.iter().enumerate() {
-        let place = path.child("x-kubernetes-validations").index(index);
+        let place = path.item("x-kubernetes-validations", index);
         let text = |name: &str| str_at(rule, name);
         let (source, message) = (text("rule").trim(), text("message").trim());
         if source.is_empty() {

@@ -101,7 +101,7 @@ fn types(schema: &Value, level: Level, path: &Path) -> Errors {
 fn object_fields(schema: &Value, level: Level, path: &Path) -> Errors {
     let mut errors = Errors::new();
     let is_object = level == Level::Root || flag(schema, EMBEDDED);
-    let place = |name: &str| path.child("properties").key(name);
+    let places = path.child("properties");
     let all = at(schema, "properties");
     let property = |name: &str| all.and_then(|all| all.get(name));
     for name in ["kind", "apiVersion"] {
@@ -109,7 +109,7 @@ fn object_fields(schema: &Value, level: Level, path: &Path) -> Errors {
             && str_at(property, "type") != "string"
         {
             errors.push(field::invalid(
-                &place(name).child("type"),
+                &places.key(name).child("type"),
                 str_at(property, "type"),
                 "must be string",
             ));
@@ -118,11 +118,11 @@ fn object_fields(schema: &Value, level: Level, path: &Path) -> Errors {
     if let Some(metadata) = property("metadata") {
         let ty = str_at(metadata, "type");
         if is_object && ty != "object" {
-            errors.push(field::invalid(&place("metadata").child("type"), ty, "must be object"));
+            errors.push(field::invalid(&places.key("metadata").child("type"), ty, "must be object"));
         }
         if level == Level::Root && !names_only(metadata) {
             let text = "must not specify anything other than name and generateName, but metadata is implicitly specified";
-            errors.push(field::forbidden(&place("metadata"), text));
+            errors.push(field::forbidden(&places.key("metadata"), text));
         }
     }
     let has_none = all.and_then(Value::as_object).is_none_or(json_tree::Map::is_empty);
@@ -205,7 +205,7 @@ fn nested(part: &Value, path: &Path, errors: &mut Errors) {
             .filter(|(name, _)| is_set(name))
             .map(|(name, text)| field::forbidden(&path.child(name), *text)),
     );
-    if !list_at(part, "x-kubernetes-validations").is_empty() && !path.as_str().contains(".allOf[") {
+    if !list_at(part, "x-kubernetes-validations").is_empty() && !path.to_string().contains(".allOf[") {
         let text = "must be empty to be structural";
         errors.push(field::forbidden(&path.child("x-kubernetes-validations"), text));
     }
@@ -221,7 +221,7 @@ fn complete(part: &Value, owner: Option<&Value>, at_owner: &Path, at_part: &Path
     inner.extend(at(part, "not").map(|not| (at_part.child("not"), not)));
     for name in ["allOf", "anyOf", "oneOf"] {
         let parts = list_at(part, name).iter().enumerate();
-        inner.extend(parts.map(|(index, part)| (at_part.child(name).index(index), part)));
+        inner.extend(parts.map(|(index, part)| (at_part.item(name, index), part)));
     }
     for (place, part) in inner {
         complete(part, owner, at_owner, &place, errors);
@@ -240,9 +240,9 @@ fn mentioned(part: &Value, owner: Option<&Value>, at_owner: &Path, at_part: &Pat
         complete(items, own, &at_owner.child("items"), &place, errors);
         mentioned(items, own, &at_owner.child("items"), &place, errors);
     }
+    let (own_places, places) = (at_owner.child("properties"), at_part.child("properties"));
     for (name, property) in properties(part) {
-        let (own_place, place) =
-            (at_owner.child("properties").key(name), at_part.child("properties").key(name));
+        let (own_place, place) = (own_places.key(name), places.key(name));
         let own = at(owner, "properties").and_then(|all| all.get(name));
         if own.is_some() {
             complete(property, own, &own_place, &place, errors);

@@ -41,7 +41,9 @@ pub(super) fn deprecation(version: &Value, path: &Path) -> Errors {
 pub(super) fn subresources(subresources: Option<&Value>, path: &Path) -> Errors {
     let Some(scale) = subresources.and_then(|all| at(all, "scale")) else { return Errors::new() };
     let check = |name: &str, parents: &[&str], detail: &str| {
-        let (value, path) = (str_at(scale, name), path.child("scale").child(name));
+        let value = str_at(scale, name);
+        let path = path.child("scale");
+        let path = path.child(name);
         simple_path(value, &path).or_else(|| {
             let fits = parents.iter().any(|parent| value.starts_with(parent));
             (!fits).then(|| field::invalid(&path, value, detail))
@@ -107,7 +109,9 @@ pub(super) fn selectable(fields: Option<&Value>, version: &Value, path: &Path) -
     let mut errors = Errors::new();
     let mut seen = BTreeSet::new();
     for (index, field) in fields.iter().enumerate() {
-        let (path, value) = (path.index(index).child("jsonPath"), str_at(field, "jsonPath"));
+        let path = path.index(index);
+        let path = path.child("jsonPath");
+        let value = str_at(field, "jsonPath");
         if value.is_empty() {
             errors.push(field::required(&path, ""));
             continue;

@@ -7,14 +7,16 @@
 
 mod format;
 mod number;
+mod place;
 
 use json_tree::{Map, Value};
-use schema::budget::{PATH_BYTES_MAX, Size, abridged};
+use schema::budget::Size;
 use schema::structural::{Additional, Checks, JsonType, Pattern, Structural, Undecided};
 
 use super::effort::{self, LOOKUP, VISIT};
 use super::keyed::ItemsByKey;
 use crate::field::{self, BadValue, Error, ErrorType, Errors, Path};
+use place::Place;
 
 /// The path of errors that belong to no field.
 pub(super) const NOWHERE: &str = "<nil>";
@@ -22,7 +24,9 @@ pub(super) const NOWHERE: &str = "<nil>";
 /// Validates a value. `old` is the value that it replaces, `base` the path of the value in errors, which is
 /// empty for a whole object.
 pub(super) fn validate(schema: &Structural, value: &Value, old: Option<&Value>, base: &str) -> Errors {
-    Checker { base }.value(schema, value, old, "").errors
+    Checker { base, root: &Path::new(base), is_alternative: false }
+        .value(schema, value, old, &Place::default())
+        .errors
 }
 
 /// The errors of a value, and how many checks it passed. The second number selects the alternative whose errors are
@@ -35,7 +39,9 @@ struct Outcome {
 
 impl Outcome {
     fn merge(&mut self, other: Self) {
-        self.errors.extend(other.errors);
+        if !other.errors.is_empty() {
+            self.errors.extend(other.errors);
+        }
         self.passed += other.passed;
     }
 
@@ -47,6 +53,9 @@ impl Outcome {
 #[derive(Clone, Copy)]
 struct Checker<'a> {
     base: &'a str,
+    root: &'a Path<'a>,
+    /// Whether the number of passed checks has an effect.
+    is_alternative: bool,
 }
 
 /// The type of a value, and its format if it is a number.
@@ -62,20 +71,19 @@ fn type_of(value: &Value) -> (&'static str, &'static str) {
     }
 }
 
-impl Checker<'_> {
+impl<'a> Checker<'a> {
     /// The path of a field in errors.
-    fn place(self, path: &str) -> Path {
+    fn place(self, path: &'a str) -> Path<'a> {
         let path = path.strip_prefix('.').unwrap_or(path);
         match (self.base, path) {
             ("", "") => Path::new(NOWHERE),
-            ("", path) => Path::new(path),
-            (base, "") => Path::new(base),
-            (base, path) => Path::new(base).child(path),
+            (_, "") => *self.root,
+            (_, path) => self.root.child(path),
         }
     }
 
-    fn invalid(self, path: &str, value: impl Into<BadValue>, text: &str) -> Error {
-        field::invalid(&self.place(path), value, format!("{path} in body {text}"))
+    fn invalid(self, path: &Place<'_>, value: impl Into<BadValue>, text: &str) -> Error {
+        field::invalid(&self.place(path.text()), value, format!("{path} in body {text}"))
     }
 
     /// An error of the whole value, which upstream reports without a field.
@@ -83,14 +91,20 @@ impl Checker<'_> {
         field::invalid(&self.place(""), "", text)
     }
 
-    fn wrong_type(self, path: &str, wanted: &str, have: &str) -> Error {
+    fn wrong_type(self, path: &Place<'_>, wanted: &str, have: &str) -> Error {
         let text = format!("must be of type {wanted}: {}", field::quote(have));
         Error { ty: ErrorType::TypeInvalid, ..self.invalid(path, have, &text) }
     }
 
-    fn value(self, schema: &Structural, value: &Value, old: Option<&Value>, path: &str) -> Outcome {
-        effort::spend(path.len() / 32);
-        let mut outcome = self.node(schema, value, old, &abridged(path, PATH_BYTES_MAX));
+    fn value(self, schema: &Structural, value: &Value, old: Option<&Value>, path: &Place<'_>) -> Outcome {
+        // The errors of an unchanged value would be dropped below.
+        let is_copy =
+            matches!((value, old), (Value::Object(new), Some(Value::Object(old))) if new.is_copy_of(old));
+        if is_copy && path.bytes() > 0 && !self.is_alternative {
+            return Outcome::default();
+        }
+        effort::spend(path.bytes() / 32);
+        let mut outcome = self.node(schema, value, old, path);
         let is_unchanged =
             |old| effort::spend(0) && effort::spend(effort::of_pass(Size::of(value))) && old == value;
         if !outcome.errors.is_empty() && old.is_some_and(is_unchanged) {
@@ -99,7 +113,7 @@ impl Checker<'_> {
         outcome
     }
 
-    fn node(self, schema: &Structural, value: &Value, old: Option<&Value>, path: &str) -> Outcome {
+    fn node(self, schema: &Structural, value: &Value, old: Option<&Value>, path: &Place<'_>) -> Outcome {
         let mut outcome = Outcome::default();
         if !effort::spend(VISIT) {
             return outcome;
@@ -122,7 +136,9 @@ impl Checker<'_> {
             }
             outcome.pass();
         }
-        outcome.errors.extend(checks.and_then(|checks| self.one_of_values(checks, value, path)));
+        if let Some(error) = checks.and_then(|checks| self.one_of_values(checks, value, path)) {
+            outcome.errors.push(error);
+        }
         if let Value::Object(object) = value {
             self.object(schema, object, old, path, &mut outcome);
         }
@@ -132,7 +148,7 @@ impl Checker<'_> {
         outcome
     }
 
-    fn ty(self, schema: &Structural, value: &Value, path: &str) -> Option<Error> {
+    fn ty(self, schema: &Structural, value: &Value, path: &Place<'_>) -> Option<Error> {
         let types: &[&str] = match schema.ty {
             _ if schema.int_or_string => &["integer", "string"],
             Some(JsonType::Array) => &["array"],
@@ -168,7 +184,7 @@ impl Checker<'_> {
         (!fits).then(|| self.wrong_type(path, &types.join(","), have))
     }
 
-    fn one_of_values(self, checks: &Checks, value: &Value, path: &str) -> Option<Error> {
+    fn one_of_values(self, checks: &Checks, value: &Value, path: &Place<'_>) -> Option<Error> {
         let equals = |other: &Value| match (value.as_f64(), other.as_f64()) {
             (Some(value), Some(other)) => (value - other).abs() == 0.0,
             _ => value == other,
@@ -181,17 +197,17 @@ impl Checker<'_> {
         let shown = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let values: Vec<String> = checks.values.iter().map(shown).collect();
         let values: Vec<&str> = values.iter().map(String::as_str).collect();
-        Some(field::not_supported(&self.place(path), value, &values))
+        Some(field::not_supported(&self.place(path.text()), value, &values))
     }
 
     /// Checks a string. The first violation is reported.
-    fn text(self, checks: Option<&Checks>, text: &str, path: &str) -> Errors {
+    fn text(self, checks: Option<&Checks>, text: &str, path: &Place<'_>) -> Errors {
         let Some(checks) = checks else { return Errors::new() };
         effort::spend(text.len() / 16 + if checks.format.is_empty() { 0 } else { 4 * text.len() });
         let length = || i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
         let mut errors = Errors::new();
         if let Some(max) = checks.max_length.filter(|max| length() > *max) {
-            errors.push(field::too_long(&self.place(path), usize::try_from(max).unwrap_or_default()));
+            errors.push(field::too_long(&self.place(path.text()), usize::try_from(max).unwrap_or_default()));
         } else if let Some(min) = checks.min_length.filter(|min| length() < *min) {
             errors.push(self.invalid(path, text, &format!("should be at least {min} chars long")));
         } else if let Some(pattern) = &checks.pattern {
@@ -203,7 +219,7 @@ impl Checker<'_> {
         errors
     }
 
-    fn pattern(self, pattern: &Pattern, text: &str, path: &str) -> Option<Error> {
+    fn pattern(self, pattern: &Pattern, text: &str, path: &Place<'_>) -> Option<Error> {
         let remark = match pattern.matches(text) {
             Ok(true) => return None,
             Ok(false) => String::new(),
@@ -222,7 +238,7 @@ impl Checker<'_> {
         schema: &Structural,
         items: &[Value],
         old: Option<&Value>,
-        path: &str,
+        path: &Place<'_>,
         outcome: &mut Outcome,
     ) {
         if let Some(item_schema) = &schema.items {
@@ -231,7 +247,7 @@ impl Checker<'_> {
                 if outcome.errors.is_full() {
                     break;
                 }
-                outcome.merge(self.value(item_schema, item, old.get(item), &format!("{path}[{index}]")));
+                outcome.merge(self.value(item_schema, item, old.get(item), &path.index(index)));
             }
         }
         let Some(checks) = schema.checks.as_deref() else { return };
@@ -244,8 +260,8 @@ impl Checker<'_> {
         }
     }
 
-    fn too_many(self, path: &str, count: usize, max: i64) -> Error {
-        field::too_many(&self.place(path), count, usize::try_from(max).unwrap_or_default())
+    fn too_many(self, path: &Place<'_>, count: usize, max: i64) -> Error {
+        field::too_many(&self.place(path.text()), count, usize::try_from(max).unwrap_or_default())
     }
 
     fn object(
@@ -253,7 +269,7 @@ impl Checker<'_> {
         schema: &Structural,
         object: &Map,
         old: Option<&Value>,
-        path: &str,
+        path: &Place<'_>,
         outcome: &mut Outcome,
     ) {
         let checks = schema.checks.as_deref();
@@ -267,23 +283,23 @@ impl Checker<'_> {
             outcome.errors.push(self.too_many(path, object.len(), max));
         }
         let old = |key: &str| old.and_then(|old| old.get(key));
-        for (key, value) in object.iter().filter(|(key, _)| schema.property(key).is_none()) {
+        let has_rule = matches!(schema.additional, Additional::Allowed(false) | Additional::Schema(_));
+        for (key, value) in object.iter().filter(|(key, _)| has_rule && schema.property(key).is_none()) {
             match &schema.additional {
                 _ if outcome.errors.is_full() => break,
                 Additional::Allowed(false) => {
                     let text = format!("{path}.{key} in body is a forbidden property");
-                    outcome.errors.push(field::invalid(&self.place(path), key, text));
+                    outcome.errors.push(field::invalid(&self.place(path.text()), key, text));
                 }
                 Additional::Schema(other) => {
-                    outcome.merge(self.value(other, value, old(key), &format!("{path}.{key}")));
+                    outcome.merge(self.value(other, value, old(key), &path.key(key)));
                 }
                 _ => {}
             }
         }
         for (name, property) in &schema.properties {
             if let Some(value) = object.get(name) {
-                let place = if path.is_empty() { name.to_string() } else { format!("{path}.{name}") };
-                outcome.merge(self.value(property, value, old(name), &place));
+                outcome.merge(self.value(property, value, old(name), &path.property(name)));
             }
         }
         let missing = required.iter().filter(|name| !object.contains_key(name));
@@ -298,11 +314,11 @@ impl Checker<'_> {
         checks: &Checks,
         value: &Value,
         old: Option<&Value>,
-        path: &str,
+        path: &Place<'_>,
         outcome: &mut Outcome,
     ) {
         let results = |parts| self.results(parts, value, old, path);
-        let name = || field::quote(path);
+        let name = || field::quote(path.text());
         if !checks.any_of.is_empty() {
             let (valid, best) = best(results(&checks.any_of));
             if valid == 0 {
@@ -348,9 +364,10 @@ impl Checker<'_> {
         parts: &[Structural],
         value: &Value,
         old: Option<&Value>,
-        path: &str,
+        path: &Place<'_>,
     ) -> impl Iterator<Item = Outcome> {
-        parts.iter().map(move |part| self.node(part, value, old, path))
+        let checker = Self { is_alternative: true, ..self };
+        parts.iter().map(move |part| checker.node(part, value, old, path))
     }
 }
 

@@ -3,7 +3,7 @@
 use json_tree::Value;
 use schema::structural::{JsonType, Structural};
 
-use super::Checker;
+use super::{Checker, Place};
 use crate::field::Errors;
 
 /// A number as Go prints it.
@@ -12,7 +12,7 @@ fn shown(number: f64) -> String {
 }
 
 /// Why a number does not fit into the type and format of a schema.
-fn misfit(schema: &Structural, number: f64, what: &str, path: &str) -> Option<String> {
+fn misfit(schema: &Structural, number: f64, what: &str, path: &Place<'_>) -> Option<String> {
     let format = schema.checks.as_deref().map_or("", |checks| &*checks.format);
     let (name, format, fits) = match (schema.ty.filter(|_| !schema.int_or_string)?, format) {
         (JsonType::Integer, "int32") => {
@@ -25,14 +25,16 @@ fn misfit(schema: &Structural, number: f64, what: &str, path: &str) -> Option<St
         (JsonType::Number, "float") => ("number", "float", number.abs() <= f64::from(f32::MAX)),
         _ => return None,
     };
-    let fits = fits && (name == "number" || number.fract() == 0.0);
+    if fits && (name == "number" || number.fract() == 0.0) {
+        return None;
+    }
     let format =
         if format.is_empty() { "(default format)".to_owned() } else { format!("with format {format}") };
-    (!fits).then(|| format!("{what} value must be of type {name} {format} in {path}"))
+    Some(format!("{what} value must be of type {name} {format} in {path}"))
 }
 
 impl Checker<'_> {
-    pub(super) fn number(self, schema: &Structural, value: &Value, path: &str) -> Errors {
+    pub(super) fn number(self, schema: &Structural, value: &Value, path: &Place<'_>) -> Errors {
         let number = value.as_f64().unwrap_or_default();
         // The largest integers become larger as a double.
         let exact = if value.is_i64() { number.clamp(-9e18, 9e18) } else { number };

@@ -99,7 +99,7 @@ fn object_errors(source: &Value, path: &Path, references: References) -> Errors 
     errors.extend(identifier_errors(source, path));
     errors.extend(target_errors(source, path));
     if !has(source, "value") && !has(source, "averageValue") {
-        let path = path.child("target").child("averageValue");
+        let path = path.child("target.averageValue");
         errors.push(field::required(&path, "must set either a target value or averageValue"));
     }
     errors
@@ -127,7 +127,7 @@ fn pods_errors(source: &Value, path: &Path) -> Errors {
     let mut errors = identifier_errors(source, path);
     errors.extend(target_errors(source, path));
     if !has(source, "averageValue") {
-        let path = path.child("target").child("averageValue");
+        let path = path.child("target.averageValue");
         errors.push(field::required(&path, "must specify a positive target averageValue"));
     }
     errors
@@ -189,7 +189,7 @@ fn target_errors(source: &Value, path: &Path) -> Errors {
 }
 
 fn identifier_errors(source: &Value, path: &Path) -> Errors {
-    let path = path.child("metric").child("name");
+    let path = path.child("metric.name");
     let name = str_at(source, "metric.name");
     if name.is_empty() {
         return field::required(&path, "must specify a metric name").into();

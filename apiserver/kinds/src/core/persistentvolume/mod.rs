@@ -175,8 +175,9 @@ impl Strategy for PersistentVolumes {
         if str_at(new, "spec.persistentVolumeReclaimPolicy") == "Recycle" {
             warnings.push(OLD_RECYCLE.to_owned());
         }
-        let path = Path::new("spec.nodeAffinity.required.nodeSelectorTerms");
-        for (index, term) in list_at(new, path.as_str()).iter().enumerate() {
+        let terms = "spec.nodeAffinity.required.nodeSelectorTerms";
+        let path = Path::new(terms);
+        for (index, term) in list_at(new, terms).iter().enumerate() {
             warnings.extend(warnings::node_term(term, false, &path.index(index)));
         }
         let old = OLD_SOURCES.iter().filter(|(name, ..)| at(new, &format!("spec.{name}")).is_some());
@@ -223,7 +224,8 @@ fn meta_and_spec(obj: &Value, any_values: bool) -> Errors {
 fn mount_options(obj: &Value) -> Option<Error> {
     annotation(obj, MOUNT_OPTIONS)?;
     let mounted = MOUNTED.iter().any(|name| at(obj, &format!("spec.{name}")).is_some());
-    let path = Path::new("metadata.annotations").child(MOUNT_OPTIONS);
+    let path = Path::new("metadata.annotations");
+    let path = path.child(MOUNT_OPTIONS);
     (!mounted).then(|| field::forbidden(&path, "may not specify mount options for this volume type"))
 }
 

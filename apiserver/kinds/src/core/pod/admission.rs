@@ -6,15 +6,16 @@
 //! Upstream: `plugin/pkg/admission/serviceaccount`, `plugin/pkg/admission/priority`, `plugin/pkg/admission/runtimeclass`.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 use api_objects::pod_resources::quantities::resources_at;
-use json_tree::{Value, json};
+use json_tree::{Map, Value, json};
 
 use super::containers::each;
 use super::validate::annotations::MIRROR;
 use crate::field::quote;
 use crate::meta::annotation;
-use crate::tree::{at, bool_at, int_at, list_at, list_at_mut, set, str_at};
+use crate::tree::{at, at_mut, bool_at, int_at, list_at, list_at_mut, set, str_at};
 
 /// Mount path of the service account's token.
 pub(crate) const TOKEN_MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -53,7 +54,9 @@ pub fn service_account_name(pod: &mut Value) -> String {
         set(pod, "spec.serviceAccountName", "default");
     }
     let name = str_at(pod, "spec.serviceAccountName").to_owned();
-    set(pod, "spec.serviceAccount", name.clone());
+    if str_at(pod, "spec.serviceAccount") != name {
+        set(pod, "spec.serviceAccount", name.clone());
+    }
     name
 }
 
@@ -146,13 +149,22 @@ fn mount_token(pod: &mut Value, suffix: &str) {
 }
 
 fn token_volume(name: &str) -> Value {
-    json!({"name": name, "projected": {"defaultMode": 0o644, "sources": [
-        {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
-        {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
-        {"downwardAPI": {"items": [
-            {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}},
-        ]}},
-    ]}})
+    /// All pods share this map, and are printed with a copy of its text.
+    static SOURCE: LazyLock<Map> = LazyLock::new(|| {
+        let source = json!({"defaultMode": 0o644, "sources": [
+            {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
+            {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+            {"downwardAPI": {"items": [
+                {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}},
+            ]}},
+        ]});
+        let mut text = Vec::new();
+        source.write(&mut text);
+        Map::from_text(text.into())
+    });
+    let mut volume = json!({"name": name});
+    volume["projected"] = SOURCE.clone().into();
+    volume
 }
 
 /// Rejects secrets that the service account does not list, if the account enforces mountable secrets.
@@ -260,8 +272,8 @@ fn missing_toleration(pod: &mut Value, taint: &str, seconds: i64) {
 pub fn set_priority(pod: &mut Value, class: Option<&Value>) -> Result<(), String> {
     let computed = class.and_then(|class| int_at(class, "value")).unwrap_or(0);
     let policy = match class {
-        Some(class) => str_at(class, "preemptionPolicy").to_owned(),
-        None => "PreemptLowerPriority".to_owned(),
+        Some(class) => str_at(class, "preemptionPolicy"),
+        None => "PreemptLowerPriority",
     };
     if let Some(class) = class {
         set(pod, "spec.priorityClassName", str_at(class, "metadata.name"));
@@ -296,9 +308,10 @@ pub fn keep_priority(new: &mut Value, old: &Value) {
 
 /// Adds the overhead and the scheduling constraints of `class`, the RuntimeClass that the pod names, if any.
 pub fn apply_runtime_class(pod: &mut Value, class: Option<&Value>) -> Result<(), String> {
-    let overhead = class.and_then(|class| at(class, "overhead.podFixed")).cloned();
+    let Some(class) = class else { return Ok(()) };
+    let overhead = at(class, "overhead.podFixed").cloned();
     let given = resources_at(pod, "spec.overhead");
-    let differs = class.is_some_and(|class| resources_at(class, "overhead.podFixed") != given);
+    let differs = resources_at(class, "overhead.podFixed") != given;
     match &overhead {
         Some(_) if !given.is_empty() && differs => {
             return Err(
@@ -308,7 +321,7 @@ pub fn apply_runtime_class(pod: &mut Value, class: Option<&Value>) -> Result<(),
         Some(own) => set(pod, "spec.overhead", own.clone()),
         None => {}
     }
-    let Some(scheduling) = class.and_then(|class| at(class, "scheduling")) else { return Ok(()) };
+    let Some(scheduling) = at(class, "scheduling") else { return Ok(()) };
     let selector = at(scheduling, "nodeSelector").and_then(Value::as_object).cloned().unwrap_or_default();
     if !selector.is_empty() {
         let mut merged = at(pod, "spec.nodeSelector").and_then(Value::as_object).cloned().unwrap_or_default();
@@ -406,9 +419,10 @@ pub fn missing_service_account(namespace: &str, name: &str) -> String {
 }
 
 fn push(owner: &mut Value, list: &str, item: Value) {
-    let mut items = list_at(owner, list).to_vec();
-    items.push(item);
-    set(owner, list, items);
+    match at_mut(owner, list).and_then(Value::as_array_mut) {
+        Some(items) => items.push(item),
+        None => set(owner, list, vec![item]),
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use json_tree::{Value, json};
 
 use super::containers;
-use super::validate::annotations::APP_ARMOR;
+use super::validate::annotations::{APP_ARMOR, has_profile};
 use super::validate::security::app_armor_profile;
 use crate::field::Path;
 use crate::meta::annotation;
@@ -53,7 +53,7 @@ pub(super) fn warnings(pod: &Value) -> Vec<String> {
 /// is invalid. Annotations that repeat the profile of the pod are omitted.
 fn pending(pod: &Value) -> Vec<(String, Option<Value>)> {
     let spec = at(pod, "spec").unwrap_or(&Value::Null);
-    if str_at(spec, "os.name") == "windows" {
+    if !has_profile(pod) || str_at(spec, "os.name") == "windows" {
         return Vec::new();
     }
     let of_pod = at(spec, "securityContext.appArmorProfile");

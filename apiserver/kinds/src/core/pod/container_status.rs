@@ -22,18 +22,23 @@ const LISTS: [(&str, Option<&str>); 3] = [
 /// Validates the container statuses in `status`.
 pub(super) fn validate(pod: &Value, path: &Path) -> Errors {
     let mut errors = Errors::new();
-    for (list, _) in LISTS {
+    let statuses = LISTS.map(|(list, _)| list_at(&pod["status"], list));
+    for ((list, _), statuses) in LISTS.into_iter().zip(statuses) {
         let path = path.child(list);
-        for (index, status) in list_at(pod, &format!("status.{list}")).iter().enumerate() {
+        for (index, status) in statuses.iter().enumerate() {
             errors.extend(user(pod, status, &path.index(index).child("user").child("linux")));
         }
     }
-    for (list, specs) in LISTS {
+    for ((list, specs), statuses) in LISTS.into_iter().zip(statuses) {
+        if statuses.iter().all(|status| at(status, "allocatedResourcesStatus").is_none()) {
+            continue;
+        }
         let path = path.child(list);
         let containers = specs.map(|specs| by_text(list_at(pod, specs), "name"));
         let mut claims = BTreeMap::new();
-        for (index, status) in list_at(pod, &format!("status.{list}")).iter().enumerate() {
-            let path = path.index(index).child("allocatedResourcesStatus");
+        for (index, status) in statuses.iter().enumerate() {
+            let path = path.index(index);
+            let path = path.child("allocatedResourcesStatus");
             errors.extend(devices(status, containers.as_ref(), &mut claims, &path));
         }
     }
@@ -54,7 +59,7 @@ fn user(pod: &Value, status: &Value, path: &Path) -> Errors {
     }
     for (index, group) in list_at(linux, "supplementalGroups").iter().enumerate() {
         let group = group.as_i64().unwrap_or(0);
-        let path = path.child("supplementalGroups").index(index);
+        let path = path.item("supplementalGroups", index);
         errors.extend(numeric_id(group).map(|text| field::invalid(&path, group, text)));
     }
     errors

@@ -3,16 +3,22 @@
 use json_tree::Value;
 
 use crate::field::Path;
-use crate::tree::{list_at, list_at_mut};
+use crate::members::change_items;
+use crate::tree::list_at;
 
 /// The container lists of a pod spec in upstream's order.
 pub(crate) const LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Every container of the spec with its path.
-pub(crate) fn all<'a>(spec: &'a Value, spec_path: &'a Path) -> impl Iterator<Item = (Path, &'a Value)> {
+pub(crate) fn all<'a>(
+    spec: &'a Value,
+    spec_path: &'a Path<'a>,
+) -> impl Iterator<Item = (Path<'a>, &'a Value)> {
     LISTS.into_iter().flat_map(move |list| {
-        let path = spec_path.child(list);
-        list_at(spec, list).iter().enumerate().map(move |(index, container)| (path.index(index), container))
+        list_at(spec, list)
+            .iter()
+            .enumerate()
+            .map(move |(index, container)| (spec_path.item(list, index), container))
     })
 }
 
@@ -24,6 +30,6 @@ pub(crate) fn each(spec: &Value) -> impl Iterator<Item = &Value> {
 /// Calls `change` on every container of the spec.
 pub(crate) fn change_each(spec: &mut Value, mut change: impl FnMut(&mut Value)) {
     for list in LISTS {
-        list_at_mut(spec, list).iter_mut().for_each(&mut change);
+        change_items(spec, list, &mut change);
     }
 }

@@ -5,35 +5,44 @@
 use json_tree::Value;
 
 use super::containers::{change_each, each};
-use crate::tree::{at, at_mut, list_at, list_at_mut, remove};
+use crate::members::{change_at, change_items, shares};
+use crate::tree::{at, list_at, remove};
 
 /// Drops the disabled fields of a pod or template that replaces `old`.
 pub(crate) fn drop_disabled(owner: &mut Value, old: Option<&Value>) {
-    let null = Value::Null;
-    let old_spec = old.and_then(|old| at(old, "spec")).unwrap_or(&null);
-    let Some(spec) = at_mut(owner, "spec") else { return };
+    let old = old.unwrap_or(&Value::Null);
+    if shares(owner, old, "spec") {
+        return;
+    }
+    let old_spec = &old["spec"];
     for source in ["clusterTrustBundle", "podCertificate"] {
-        if !projects(old_spec, source) {
-            drop_projection(spec, source);
+        let is_given = projections(&owner["spec"]).any(|projection| projection.get(source).is_some());
+        if is_given && !projections(old_spec).any(|projection| at(projection, source).is_some()) {
+            change_items(owner, "spec.volumes", |volume| {
+                change_items(volume, "projected.sources", |projection| drop(remove(projection, source)));
+            });
         }
     }
-    if !each(old_spec).any(|container| at(container, "lifecycle.stopSignal").is_some()) {
-        change_each(spec, drop_stop_signal);
+    let is_given = each(&owner["spec"]).any(|container| container["lifecycle"].get("stopSignal").is_some());
+    if is_given && !each(old_spec).any(|container| at(container, "lifecycle.stopSignal").is_some()) {
+        change_at(owner, "spec", |spec| change_each(spec, drop_stop_signal));
     }
 }
 
 /// Drops the disabled fields of a pod's status.
 pub(super) fn drop_disabled_status(pod: &mut Value, old: &Value) {
+    if shares(pod, old, "status") {
+        return;
+    }
     if list_at(old, "status.nodeAllocatableResourceClaimStatuses").is_empty() {
         remove(pod, "status.nodeAllocatableResourceClaimStatuses");
     }
-    if !mounts_in_status(old).any(|mount| at(mount, "volumeStatus").is_some()) {
+    let is_given = mounts_in_status(pod).any(|mount| mount.get("volumeStatus").is_some());
+    if is_given && !mounts_in_status(old).any(|mount| at(mount, "volumeStatus").is_some()) {
         for list in STATUSES {
-            for mount in
-                list_at_mut(pod, list).iter_mut().flat_map(|status| list_at_mut(status, "volumeMounts"))
-            {
-                remove(mount, "volumeStatus");
-            }
+            change_items(pod, list, |status| {
+                change_items(status, "volumeMounts", |mount| drop(remove(mount, "volumeStatus")));
+            });
         }
     }
 }
@@ -48,19 +57,8 @@ fn mounts_in_status(pod: &Value) -> impl Iterator<Item = &Value> {
         .flat_map(|status| list_at(status, "volumeMounts"))
 }
 
-fn projects(spec: &Value, source: &str) -> bool {
-    list_at(spec, "volumes")
-        .iter()
-        .flat_map(|volume| list_at(volume, "projected.sources"))
-        .any(|projection| at(projection, source).is_some())
-}
-
-fn drop_projection(spec: &mut Value, source: &str) {
-    for volume in list_at_mut(spec, "volumes") {
-        for projection in list_at_mut(volume, "projected.sources") {
-            remove(projection, source);
-        }
-    }
+fn projections(spec: &Value) -> impl Iterator<Item = &Value> {
+    list_at(spec, "volumes").iter().flat_map(|volume| list_at(volume, "projected.sources"))
 }
 
 fn drop_stop_signal(container: &mut Value) {

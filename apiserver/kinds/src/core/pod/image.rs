@@ -7,7 +7,11 @@ const PATH_BYTES_MAX: usize = 255;
 
 /// The default pull policy of an image: `Always` if the tag is `latest` or missing.
 pub(super) fn pull_policy(image: &str) -> &'static str {
-    if tag(image) == Some("latest") { "Always" } else { "IfNotPresent" }
+    // Most images have another tag, and then their syntax does not matter.
+    let last = image.bytes().rposition(|byte| matches!(byte, b'/' | b':')).map(|at| &image[at..]);
+    let has_other_tag =
+        last.is_some_and(|last| last.starts_with(':') && last != ":latest") && !image.contains('@');
+    if !has_other_tag && tag(image) == Some("latest") { "Always" } else { "IfNotPresent" }
 }
 
 /// The tag of an image: `latest` if it has neither tag nor digest, and `None` if it only has a digest or is
@@ -99,5 +103,15 @@ mod tests {
             assert_eq!(pull_policy(image), policy, "{image}");
         }
         assert_eq!(pull_policy(&"x".repeat(256)), "IfNotPresent");
+    }
+
+    #[test]
+    fn the_policy_follows_from_the_parsed_tag() {
+        let digest = format!("@sha256:{}", "a".repeat(32));
+        let parts = ["", "a", "/", ":", ":5000", ":latest", "b.io", &digest];
+        for number in 0..8usize.pow(4) {
+            let image = String::from_iter((0..4).map(|at| parts[(number >> (3 * at)) & 7]));
+            assert_eq!(pull_policy(&image) == "Always", tag(&image) == Some("latest"), "{image}");
+        }
     }
 }

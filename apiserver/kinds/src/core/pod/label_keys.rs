@@ -9,6 +9,9 @@ use crate::tree::{at, list_at, list_at_mut, map_at, set, strings_at};
 
 /// Adds the keys of every affinity term and spread constraint to its selector.
 pub(super) fn merge(pod: &mut Value) {
+    if at(pod, "spec.affinity").is_none() && at(pod, "spec.topologySpreadConstraints").is_none() {
+        return;
+    }
     let labels = map_at(pod, "metadata.labels").cloned().unwrap_or_default();
     // A pod that exceeds this budget also exceeds the limit of stored objects, so it is never stored with a part missing.
     let mut added = Budget::new(OBJECT);

@@ -16,6 +16,7 @@ pub(crate) mod defaults;
 pub(crate) mod diff;
 pub mod eviction;
 pub(crate) mod features;
+mod fields;
 mod image;
 pub(crate) mod internal;
 mod label_keys;
@@ -60,6 +61,10 @@ impl Strategy for Pods {
         defaults::pod(obj);
     }
 
+    fn default_status(&self, obj: &mut Tree) {
+        defaults::outside_spec(obj);
+    }
+
     fn prepare_create(&self, obj: &mut Tree) {
         meta::start_generation(obj);
         let class = qos::compute(obj);
@@ -88,9 +93,12 @@ impl Strategy for Pods {
             Subresource::Resize => resize::keep_resources(new, old),
             _ => carry_over(new, old, "status"),
         }
-        features::drop_disabled(new, Some(old));
         features::drop_disabled_status(new, old);
-        if sub != Subresource::Status && !same_at(new, old, "spec") {
+        if sub == Subresource::Status {
+            return;
+        }
+        features::drop_disabled(new, Some(old));
+        if !same_at(new, old, "spec") {
             set(new, "metadata.generation", meta::next(meta::generation(new)));
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use json_tree::Value;
 use schema::budget::{FINDINGS_MAX, PATH_BYTES_MAX, abridged};
 
+use crate::members::{only_if, present};
 use crate::tree::{at, list_at, str_at};
 
 /// Number of folders of a path that are compared with other files.
@@ -14,7 +15,31 @@ const FOLDERS_MAX: usize = 64;
 
 /// Returns the first warnings for all volumes.
 pub(super) fn warnings(volumes: &[Value]) -> Vec<String> {
-    volumes.iter().flat_map(volume).take(FINDINGS_MAX).collect()
+    let of_volume = |one| only_if(may_warn(one), || volume(one));
+    volumes.iter().flat_map(of_volume).take(FINDINGS_MAX).collect()
+}
+
+/// Whether a volume has an empty projection, or two paths of which one begins with the other.
+fn may_warn(volume: &Value) -> bool {
+    let projections = list_at(volume, "projected.sources");
+    if projections.iter().any(|source| source.as_object().is_none_or(json_tree::Map::is_empty)) {
+        return true;
+    }
+    let mut paths = Vec::new();
+    for (_, source) in std::iter::once(volume).chain(projections).flat_map(present) {
+        for (name, value) in present(source) {
+            match value {
+                Value::Array(items) if name == "items" => {
+                    paths.extend(items.iter().map(|item| str_at(item, "path")))
+                }
+                Value::String(path) if name == "path" || name.ends_with("Path") => paths.push(path),
+                _ => {}
+            }
+        }
+    }
+    paths.iter_mut().for_each(|path| *path = path.trim_end_matches('/'));
+    paths.sort_unstable();
+    paths.windows(2).any(|pair| pair[1].starts_with(pair[0]))
 }
 
 /// A file and its source.

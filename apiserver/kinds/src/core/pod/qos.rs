@@ -2,10 +2,9 @@
 //!
 //! Upstream: `pkg/apis/core/helper/qos`.
 
-use api_objects::pod_resources::add;
-use api_objects::pod_resources::quantities::{Resources, resources_at};
 use json_tree::Value;
 
+use crate::quantity::{self, Quantity};
 use crate::tree::{at, list_at, str_at};
 
 /// The class in the pod's status, or the computed one if the status has none.
@@ -18,21 +17,19 @@ pub fn class(pod: &Value) -> String {
 
 /// The class that follows from the pod's resources: `Guaranteed`, `Burstable` or `BestEffort`.
 pub fn compute(pod: &Value) -> &'static str {
-    let (mut requests, mut limits) = (Resources::new(), Resources::new());
+    let (mut requests, mut limits) = ([None, None], [None, None]);
     let mut limited = true;
-    if at(pod, "spec.resources").is_some() {
-        requests = counted(resources_at(pod, "spec.resources.requests"));
-        limits = counted(resources_at(pod, "spec.resources.limits"));
-        limited = at(pod, "spec.resources.limits").is_none() || limits.len() == 2;
+    if let Some(resources) = at(pod, "spec.resources") {
+        add(&mut requests, &resources["requests"]);
+        limited = add(&mut limits, &resources["limits"]) || at(resources, "limits").is_none();
     } else {
         for container in list_at(pod, "spec.containers").iter().chain(list_at(pod, "spec.initContainers")) {
-            add(&mut requests, &counted(resources_at(container, "resources.requests")));
-            let own = counted(resources_at(container, "resources.limits"));
-            limited &= own.len() == 2;
-            add(&mut limits, &own);
+            let resources = &container["resources"];
+            add(&mut requests, &resources["requests"]);
+            limited &= add(&mut limits, &resources["limits"]);
         }
     }
-    if requests.is_empty() && limits.is_empty() {
+    if requests.iter().chain(&limits).all(Option::is_none) {
         "BestEffort"
     } else if limited && requests == limits {
         "Guaranteed"
@@ -41,10 +38,16 @@ pub fn compute(pod: &Value) -> &'static str {
     }
 }
 
-/// Only positive amounts of CPU and memory affect the class.
-fn counted(mut resources: Resources) -> Resources {
-    resources.retain(|name, quantity| matches!(name.as_str(), "cpu" | "memory") && quantity.sign() > 0);
-    resources
+/// Adds the positive amounts of CPU and memory, which alone affect the class. Returns whether there are both.
+fn add(totals: &mut [Option<Quantity>; 2], amounts: &Value) -> bool {
+    let mut has_both = true;
+    for (total, name) in totals.iter_mut().zip(["cpu", "memory"]) {
+        match amounts.get(name).map(quantity::of).filter(|amount| amount.sign() > 0) {
+            Some(amount) => *total = total.as_ref().map(|sum| sum.plus(&amount)).or(Some(amount)),
+            None => has_both = false,
+        }
+    }
+    has_both
 }
 
 #[cfg(test)]

@@ -185,7 +185,7 @@ fn only_processor_and_memory(masked: &mut Value, old: &Value) -> Errors {
     }
     let init = list_at_mut(masked, "initContainers").iter_mut().zip(list_at(old, "spec.initContainers"));
     for (index, (container, old)) in init.enumerate() {
-        let path = path.child("initContainers").index(index);
+        let path = path.item("initContainers", index);
         let modified = !same(Some(container), Some(old));
         mask(container, "resources", at(old, "resources").unwrap_or(&Value::Null));
         if !same(Some(container), Some(old)) {

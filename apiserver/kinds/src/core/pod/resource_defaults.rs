@@ -8,12 +8,13 @@ use api_objects::pod_resources::{is_huge_page, is_pod_level};
 use json_tree::{Map, Value, json};
 
 use super::resource_names::may_overcommit;
-use crate::tree::{at, list_at_mut, map_at, set};
+use crate::members::change_items;
+use crate::tree::{at, map_at, set};
 
 /// Sets the requests of every container and then those of the pod.
 pub(super) fn pod(spec: &mut Value) {
     for list in ["containers", "initContainers"] {
-        list_at_mut(spec, list).iter_mut().for_each(requests_from_limits);
+        change_items(spec, list, requests_from_limits);
     }
     if at(spec, "resources").is_some() {
         huge_page_limits(spec);
@@ -24,8 +25,10 @@ pub(super) fn pod(spec: &mut Value) {
 fn requests_from_limits(container: &mut Value) {
     let Some(limits) = map_at(container, "resources.limits").cloned() else { return };
     let mut requests = map_at(container, "resources.requests").cloned().unwrap_or_default();
-    for (name, limit) in limits {
-        requests.entry(name).or_insert(limit);
+    for (name, limit) in &limits {
+        if !requests.contains_key(name) {
+            requests.put(name.into(), limit.clone());
+        }
     }
     set_resources(container, "resources.requests", requests);
 }
@@ -63,7 +66,7 @@ fn pod_requests(spec: &mut Value) {
 }
 
 fn set_resources(owner: &mut Value, path: &str, resources: Map) {
-    if !resources.is_empty() {
+    if !resources.is_empty() && map_at(owner, path) != Some(&resources) {
         set(owner, path, resources);
     }
 }

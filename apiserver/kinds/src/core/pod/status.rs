@@ -1,5 +1,6 @@
 //! Validation of the `status` subresource of a pod.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -10,34 +11,39 @@ use super::update::annotation_changes;
 use super::validate::Options;
 use super::{container_status, internal};
 use crate::field::{self, Error, Errors, Path};
+use crate::members::change_items;
 use crate::meta;
 use crate::names::{dns_label, dns_subdomain, qualified_name};
 use crate::network::{Strictness, validate_legacy_ip};
-use crate::tree::{at, by_text, carry_over, int_at, list_at, list_at_mut, map_at, set, str_at};
+use crate::tree::{at, by_text, carry_over, int_at, list_at, map_at, set, str_at};
 
 /// Keeps the observed generations that an older client did not send.
 pub(super) fn keep_observed_generations(new: &mut Value, old: &Value) {
     if int_at(new, "status.observedGeneration").unwrap_or(0) == 0 {
         carry_over(new, old, "status.observedGeneration");
     }
+    let observed = |condition: &Value| int_at(condition, "observedGeneration").unwrap_or(0);
+    let before = list_at(old, "status.conditions");
+    if list_at(new, "status.conditions").iter().all(|condition| observed(condition) != 0)
+        || before.iter().all(|condition| observed(condition) == 0)
+    {
+        return;
+    }
     let mut stored: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
-    for condition in list_at(old, "status.conditions").iter().rev() {
+    for condition in before.iter().rev() {
         stored.entry(str_at(condition, "type")).or_default().push(condition);
     }
-    for condition in list_at_mut(new, "status.conditions") {
-        let Some(stored) = stored.get_mut(str_at(condition, "type")).and_then(Vec::pop) else { continue };
-        if int_at(condition, "observedGeneration").unwrap_or(0) == 0
-            && let Some(generation) =
-                int_at(stored, "observedGeneration").filter(|generation| *generation != 0)
-        {
+    change_items(new, "status.conditions", |condition| {
+        let generation = stored.get_mut(str_at(condition, "type")).and_then(Vec::pop).map_or(0, observed);
+        if generation != 0 && observed(condition) == 0 {
             set(condition, "observedGeneration", generation);
         }
-    }
+    });
 }
 
 /// Validates a new status.
 pub(super) fn validate(new: &Value, old: &Value) -> Errors {
-    let options = Options::pod(Some(old));
+    let options = Options::annotations(new, old);
     let path = Path::new("status");
     let mut errors = meta::validate_update(new, old);
     errors.extend(annotation_changes(new, old, &options));
@@ -98,17 +104,23 @@ fn nomination(new: &Value, old: &Value, path: &Path) -> Errors {
 
 /// Rejects statuses in which a terminated container runs again although it is not restarted.
 fn state_errors(new: &Value, old: &Value, list: &str, specs: Option<&str>, path: &Path) -> Errors {
-    if specs.is_some() && any_restarts_all(old) {
+    let is_ended = |status: &Value| at(status, "state.terminated").is_some();
+    let before = list_at(&old["status"], list);
+    if !before.iter().any(is_ended) {
         return Errors::new();
     }
-    let name = format!("status.{list}");
-    let containers = by_text(specs.map_or(&[][..], |specs| list_at(old, specs)), "name");
     let mut running: BTreeMap<&str, usize> = BTreeMap::new();
-    for status in list_at(new, &name).iter().filter(|status| at(status, "state.terminated").is_none()) {
+    for status in list_at(&new["status"], list).iter().filter(|status| !is_ended(status)) {
         *running.entry(str_at(status, "name")).or_default() += 1;
     }
+    // The spec is read only if a container runs again.
+    let runs_again = |status: &Value| is_ended(status) && running.contains_key(str_at(status, "name"));
+    if !before.iter().any(runs_again) || (specs.is_some() && any_restarts_all(old)) {
+        return Errors::new();
+    }
+    let containers = by_text(specs.map_or(&[][..], |specs| list_at(old, specs)), "name");
     let mut errors = Errors::new();
-    for (index, ended) in list_at(old, &name).iter().enumerate() {
+    for (index, ended) in before.iter().enumerate() {
         let Some(terminated) = at(ended, "state.terminated") else { continue };
         let container_name = str_at(ended, "name");
         let Some(&count) = running.get(container_name) else { continue };
@@ -161,7 +173,7 @@ fn restarts(pod: &Value, container: &Value, exit_code: i64) -> bool {
 }
 
 fn claim_statuses(pod: &Value, path: &Path) -> Errors {
-    let claims = by_text(list_at(pod, "spec.resourceClaims"), "name");
+    let claims = LazyCell::new(|| by_text(list_at(pod, "spec.resourceClaims"), "name"));
     let mut seen = BTreeSet::new();
     let mut errors = Errors::new();
     for (index, status) in list_at(pod, "status.resourceClaimStatuses").iter().enumerate() {
@@ -235,9 +247,13 @@ fn request_mapping(found: Option<&Value>, mapping: &Value, status_path: &Path, p
 
 /// Allows at most one address of each family. Stored addresses are accepted as they are.
 fn addresses(new: &Value, old: &Value, list: &str, path: &Path) -> Errors {
-    let name = format!("status.{list}");
-    let ips = |pod| -> Vec<&str> { list_at(pod, &name).iter().map(|entry| str_at(entry, "ip")).collect() };
-    let (given, stored) = (ips(new), BTreeSet::from_iter(ips(old)));
+    let (new, old) = (&new["status"], &old["status"]);
+    // A single address that is stored already has no error.
+    if list_at(new, list).len() < 2 && at(new, list) == at(old, list) {
+        return Errors::new();
+    }
+    let ips = |status| list_at(status, list).iter().map(|entry| str_at(entry, "ip"));
+    let (given, stored): (Vec<&str>, BTreeSet<&str>) = (ips(new).collect(), ips(old).collect());
     let mut errors = Errors::new();
     for (index, ip) in given.iter().enumerate() {
         errors.extend(validate_legacy_ip(&path.index(index), ip, Strictness::Strict, &stored));
@@ -254,7 +270,7 @@ fn addresses(new: &Value, old: &Value, list: &str, path: &Path) -> Errors {
     let families = |v6: bool| parsed.iter().flatten().any(|ip| ip.is_ipv6() == v6);
     if !valid || !families(true) || !families(false) || given.len() > 2 {
         let ty = if list == "podIPs" { "[]PodIP" } else { "[]HostIP" };
-        let value = internal::bad_value(ty, at(new, &name));
+        let value = internal::bad_value(ty, at(new, list));
         errors.push(field::invalid(path, value, "may specify no more than one IP for each IP family"));
     }
     errors

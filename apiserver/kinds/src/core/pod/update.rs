@@ -8,6 +8,7 @@ use json_tree::Value;
 use super::validate::{self, Options, annotations, scheduling, whole};
 use super::{diff, internal};
 use crate::field::{self, Error, Errors, Path};
+use crate::members::only_if;
 use crate::meta;
 use crate::names::inclusive_range;
 use crate::tree::{
@@ -29,7 +30,8 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     let null = Value::Null;
     let (new_spec, old_spec) = (at(new, "spec").unwrap_or(&null), at(old, "spec").unwrap_or(&null));
     for list in ["containers", "initContainers"] {
-        let path = Path::new("spec").child(list);
+        let path = Path::new("spec");
+        let path = path.child(list);
         if list_at(new_spec, list).len() != list_at(old_spec, list).len() {
             errors.push(field::forbidden(&path, "pod updates may not add or remove containers"));
             return errors;
@@ -46,7 +48,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     }
     errors.extend(only_more_tolerations(new_spec, old_spec, &options));
     errors.extend(only_fewer_gates(new_spec, old_spec));
-    if !same(Some(new_spec), Some(old_spec)) {
+    if !same_at(new, old, "spec") {
         errors.extend(nothing_else(new_spec, old_spec));
     }
     errors
@@ -55,6 +57,13 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
 /// Rejects changes of immutable annotations, and validates the others.
 pub(super) fn annotation_changes(new: &Value, old: &Value, options: &Options) -> Errors {
     let path = Path::new("metadata.annotations");
+    let is_changed = at(new, "metadata.annotations") != at(old, "metadata.annotations");
+    let mut errors = only_if(is_changed, || immutable_annotations(new, old, &path));
+    errors.extend(annotations::validate(new, &new["spec"], &path, options));
+    errors
+}
+
+fn immutable_annotations(new: &Value, old: &Value, path: &Path) -> Errors {
     let mut errors = Errors::new();
     for (name, value) in entries_at(old, "metadata.annotations") {
         if meta::annotation(new, name) == Some(value) {
@@ -78,15 +87,15 @@ pub(super) fn annotation_changes(new: &Value, old: &Value, options: &Options) ->
             errors.push(field::forbidden(&path.key(name), "may not add mirror pod annotation"));
         }
     }
-    let spec = at(new, "spec").unwrap_or(&Value::Null);
-    errors.extend(annotations::validate(new, spec, &path, options));
     errors
 }
 
 fn images(containers: &[Value], path: &Path) -> Errors {
     let mut errors = Errors::new();
     for (index, container) in containers.iter().enumerate() {
-        let (image, path) = (str_at(container, "image"), path.index(index).child("image"));
+        let image = str_at(container, "image");
+        let path = path.index(index);
+        let path = path.child("image");
         if image.is_empty() {
             errors.push(field::required(&path, ""));
         }
@@ -132,8 +141,12 @@ fn only_more_tolerations(new: &Value, old: &Value, options: &Options) -> Errors 
         toleration.to_string()
     };
     let tolerations = list_at(new, "tolerations");
-    let kept: BTreeSet<String> = tolerations.iter().map(without_seconds).collect();
-    if list_at(old, "tolerations").iter().any(|old| !kept.contains(&without_seconds(old))) {
+    let before = list_at(old, "tolerations");
+    let is_one_missing = || {
+        let kept: BTreeSet<String> = tolerations.iter().map(without_seconds).collect();
+        before.iter().any(|old| !kept.contains(&without_seconds(old)))
+    };
+    if !tolerations.starts_with(before) && is_one_missing() {
         let text = "existing toleration can not be modified except its tolerationSeconds";
         return field::forbidden(&path, text).into();
     }
@@ -213,7 +226,8 @@ fn put_back_node_affinity(munged: &mut Value, old: &Value) {
 
 fn node_affinity_change(new: &Value, old: &Value) -> Errors {
     let name = format!("affinity.nodeAffinity.{NODE_TERMS}");
-    let path = Path::new("spec").child(&name);
+    let path = Path::new("spec");
+    let path = path.child(&name);
     let (new_terms, old_terms) = (list_at(new, &name), list_at(old, &name));
     if !old_terms.is_empty() && new_terms.len() != old_terms.len() {
         let text = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";

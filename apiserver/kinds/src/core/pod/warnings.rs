@@ -3,15 +3,18 @@
 //! Upstream: `pkg/api/pod`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use json_tree::Value;
 use schema::budget::FINDINGS_MAX;
 
 use super::containers as walk;
+use super::fields::Spec;
 use super::overlaps;
-use super::validate::annotations::{APP_ARMOR, SECCOMP_CONTAINER, SECCOMP_POD};
+use super::validate::annotations::{APP_ARMOR, SECCOMP_CONTAINER, SECCOMP_POD, has_profile};
 use super::validate::selectors::{PREFERRED, REQUIRED};
 use crate::field::{Path, quote};
+use crate::members::{Seen, only_if, present};
 use crate::meta::annotation;
 use crate::names::label_value;
 use crate::network::ip_warning;
@@ -81,39 +84,50 @@ pub(crate) fn template(template: &Value, path: &Path) -> Vec<String> {
 fn collect(owner: &Value, path: &Path, is_template: bool) -> Vec<String> {
     let spec = at(owner, "spec").unwrap_or(&Value::Null);
     let spec_path = path.child("spec");
-    let annotations_path = path.child("metadata").child("annotations");
-    let mut warnings = node_labels(spec, &spec_path);
-    warnings.extend(spread(spec, &spec_path.child("topologySpreadConstraints")));
-    for (name, text) in OLD_ANNOTATIONS.iter().filter(|(name, _)| annotation(owner, name).is_some()) {
-        warnings.push(format!("{}: {text}", annotations_path.key(name)));
+    let annotations_path = path.child("metadata.annotations");
+    let (has, has_profile) = (Spec::of(spec), has_profile(owner));
+    let mut warnings =
+        only_if(has.node_selector.is_set() || has.affinity.is_set(), || node_labels(spec, &spec_path));
+    warnings
+        .extend(only_if(has.spread.is_set(), || spread(spec, &spec_path.child("topologySpreadConstraints"))));
+    if let Some(annotations) = at(owner, "metadata.annotations") {
+        for (name, text) in OLD_ANNOTATIONS.iter().filter(|(name, _)| annotations[name].is_string()) {
+            warnings.push(format!("{}: {text}", annotations_path.key(name)));
+        }
     }
-    warnings.extend(volumes(spec, &spec_path.child("volumes")));
-    warnings.extend(overlaps::warnings(list_at(spec, "volumes")));
-    warnings.extend(repeated(spec, &spec_path));
-    if let Some(overhead) = at(spec, "overhead") {
+    warnings.extend(volumes(has.volumes.items(), &spec_path.child("volumes")));
+    warnings.extend(overlaps::warnings(has.volumes.items()));
+    warnings.extend(only_if(has.host_aliases.is_set() || has.image_pull_secrets.is_set(), || {
+        repeated(spec, &spec_path)
+    }));
+    if let Some(overhead) = has.overhead.0 {
         warnings.extend(fractions(overhead, &spec_path.child("overhead")));
     }
-    if annotation(owner, SECCOMP_POD).is_some() && at(spec, "securityContext.seccompProfile").is_none() {
+    if has_profile
+        && annotation(owner, SECCOMP_POD).is_some()
+        && at(spec, "securityContext.seccompProfile").is_none()
+    {
         warnings.push(format!("{}: {OLD_SECCOMP}", annotations_path.key(SECCOMP_POD)));
     }
+    let mut all_ports = Vec::new();
     for (path, container) in walk::all(spec, &spec_path) {
-        warnings.extend(profile_annotations(owner, spec, container, is_template, &annotations_path));
-        for name in ["memory", "ephemeral-storage"] {
-            for list in ["resources.limits", "resources.requests"] {
-                warnings.extend(
-                    at(container, list).and_then(|amounts| fraction(amounts, name, &path.child(list))),
-                );
-            }
-        }
+        warnings.extend(only_if(has_profile, || {
+            profile_annotations(owner, spec, container, is_template, &annotations_path)
+        }));
+        warnings.extend(container_fractions(&container["resources"], &path.child("resources")));
         warnings.extend(hidden_variables(container, &path.child("env")));
+        let ports = list_at(container, "ports").iter().enumerate();
+        all_ports.extend(ports.map(|(index, port)| Port::read(path, index, port)));
     }
-    warnings.extend(ports(spec, &spec_path));
-    if int_at(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
+    warnings.extend(ports(&all_ports));
+    if has.grace.int() < 0 {
         let path = spec_path.child("terminationGracePeriodSeconds");
         warnings.push(format!("{path}: must be >= 0; negative values are invalid and will be treated as 1"));
     }
-    warnings.extend(affinity(spec, &spec_path.child("affinity")));
-    warnings.extend(addresses(spec, &spec_path));
+    warnings.extend(only_if(has.affinity.is_set(), || affinity(spec, &spec_path.child("affinity"))));
+    warnings.extend(only_if(has.dns_config.is_set() || has.host_aliases.is_set(), || {
+        addresses(spec, &spec_path)
+    }));
     warnings
 }
 
@@ -132,9 +146,10 @@ fn node_labels(spec: &Value, path: &Path) -> Vec<String> {
         }
     }
     let Some(affinity) = at(spec, "affinity.nodeAffinity") else { return warnings };
-    let path = path.child("affinity").child("nodeAffinity");
-    let terms_path = path.child(REQUIRED).child("nodeSelectorTerms");
-    let terms = list_at(affinity, &format!("{REQUIRED}.nodeSelectorTerms"));
+    let path = path.child("affinity.nodeAffinity");
+    let terms_path = path.child(REQUIRED);
+    let terms_path = terms_path.child("nodeSelectorTerms");
+    let terms = list_at(&affinity[REQUIRED], "nodeSelectorTerms");
     for (index, term) in terms.iter().enumerate() {
         warnings.extend(node_term(term, false, &terms_path.index(index)));
     }
@@ -148,13 +163,14 @@ fn node_labels(spec: &Value, path: &Path) -> Vec<String> {
 pub(crate) fn node_term(term: &Value, check_values: bool, path: &Path) -> Vec<String> {
     let mut warnings = Vec::new();
     for (index, expression) in list_at(term, "matchExpressions").iter().enumerate() {
-        let (key, path) = (str_at(expression, "key"), path.child("matchExpressions").index(index));
+        let key = str_at(expression, "key");
+        let path = path.item("matchExpressions", index);
         if let Some(text) = old_node_label(key) {
             warnings.push(format!("{}: {key} is {text}", path.child("key")));
         }
         if check_values {
             for (index, value) in strings_at(expression, "values").into_iter().enumerate() {
-                let path = path.child("values").index(index);
+                let path = path.item("values", index);
                 warnings.extend(
                     label_value(value).into_iter().map(|text| format!("{path}: {value} is invalid, {text}")),
                 );
@@ -182,15 +198,24 @@ fn no_selector(path: &Path) -> String {
     format!("{path}: a null labelSelector results in matching no pod")
 }
 
-fn volumes(spec: &Value, path: &Path) -> Vec<String> {
+fn volumes(volumes: &[Value], path: &Path) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (index, volume) in list_at(spec, "volumes").iter().enumerate() {
+    for (index, volume) in volumes.iter().enumerate() {
+        let is_common = |(name, _)| {
+            matches!(
+                name,
+                "name" | "configMap" | "emptyDir" | "persistentVolumeClaim" | "projected" | "secret"
+            )
+        };
+        if present(volume).all(is_common) {
+            continue;
+        }
         let path = path.index(index);
         for (_, printed, text) in OLD_VOLUMES.iter().filter(|(name, ..)| at(volume, name).is_some()) {
             warnings.push(format!("{}: {text}", path.child(printed)));
         }
         if let Some(claim) = at(volume, "ephemeral.volumeClaimTemplate.spec") {
-            let path = path.child("ephemeral").child("volumeClaimTemplate").child("spec").child("resources");
+            let path = path.child("ephemeral.volumeClaimTemplate.spec.resources");
             for list in ["requests", "limits"] {
                 if let Some(amounts) = at(claim, &format!("resources.{list}")) {
                     warnings.extend(fraction(amounts, "storage", &path.child(list)));
@@ -209,14 +234,16 @@ fn repeated(spec: &Value, path: &Path) -> Vec<String> {
         for (index, item) in list_at(spec, list).iter().enumerate() {
             let value = str_at(item, name);
             if !seen.insert(value) {
-                let path = path.child(list).index(index).child(name);
+                let path = path.item(list, index);
+                let path = path.child(name);
                 warnings.push(format!("{path}: duplicate {name} {}", quote(value)));
             }
         }
     }
     for (index, secret) in list_at(spec, "imagePullSecrets").iter().enumerate() {
         if str_at(secret, "name").is_empty() {
-            let path = path.child("imagePullSecrets").index(index).child("name");
+            let path = path.item("imagePullSecrets", index);
+            let path = path.child("name");
             warnings.push(format!("{path}: invalid empty name \"\""));
         }
     }
@@ -227,9 +254,20 @@ fn fractions(amounts: &Value, path: &Path) -> Vec<String> {
     ["memory", "ephemeral-storage"].iter().filter_map(|name| fraction(amounts, name, path)).collect()
 }
 
+fn container_fractions(resources: &Value, path: &Path) -> Vec<String> {
+    let lists = ["limits", "requests"].map(|list| (list, &resources[list]));
+    let mut warnings = Vec::new();
+    for name in ["memory", "ephemeral-storage"] {
+        for (list, amounts) in lists {
+            warnings.extend(fraction(amounts, name, &path.child(list)));
+        }
+    }
+    warnings
+}
+
 /// The warning for an amount that is not a whole number of bytes.
 fn fraction(amounts: &Value, name: &str, path: &Path) -> Option<String> {
-    let amount = quantity::of(amounts.get(name)?);
+    let amount = quantity::of(amounts.get(name).filter(|amount| !quantity::is_plainly_whole(amount))?);
     (!quantity::is_whole(&amount)).then(|| {
         format!(
             "{}: fractional byte value {} is invalid, must be an integer",
@@ -267,14 +305,14 @@ fn profile_annotations(
 
 /// Warnings for variables that replace an earlier one without referring to it.
 fn hidden_variables(container: &Value, path: &Path) -> Vec<String> {
-    let mut seen = BTreeSet::new();
+    let mut seen = Seen::new();
     let mut warnings = Vec::new();
     for (index, variable) in list_at(container, "env").iter().enumerate() {
-        let (name, value) = (str_at(variable, "name"), str_at(variable, "value"));
+        let name = str_at(variable, "name");
         if seen.insert(name) {
             continue;
         }
-        let reference = format!("$({name})");
+        let (value, reference) = (str_at(variable, "value"), format!("$({name})"));
         let builds_on =
             at(variable, "valueFrom").is_none() && value != reference && value.contains(&reference);
         if !builds_on {
@@ -288,38 +326,64 @@ fn hidden_variables(container: &Value, path: &Path) -> Vec<String> {
     warnings
 }
 
-/// One port of a container, for the search for conflicts.
+/// One port of a container, for the search for conflicts. It is printed as its path.
 struct Port<'a> {
-    path: Path,
+    container: Path<'a>,
+    index: usize,
+    name: &'a str,
+    number: i64,
+    protocol: &'a str,
     host_ip: &'a str,
     host_port: i64,
 }
 
-fn ports(spec: &Value, path: &Path) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let mut by_number: BTreeMap<(i64, &str), Vec<Port<'_>>> = BTreeMap::new();
-    for (path, container) in walk::all(spec, path) {
-        for (index, port) in list_at(container, "ports").iter().enumerate() {
-            let path = path.child("ports").index(index);
-            let number = int_at(port, "containerPort").unwrap_or(0);
-            let protocol = str_at(port, "protocol");
-            let (host_ip, host_port) = (str_at(port, "hostIP"), int_at(port, "hostPort").unwrap_or(0));
-            if !host_ip.is_empty() && host_port == 0 {
-                let name = str_at(port, "name");
-                let printed = format!(
-                    "{{Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{host_ip}}}"
-                );
-                warnings.push(format!("{path}: hostIP set without hostPort: {printed}"));
-            }
-            let others = by_number.entry((number, protocol)).or_default();
-            let own = Port { path, host_ip, host_port };
-            if warnings.len() < FINDINGS_MAX {
-                warnings.extend(others.iter().take(FINDINGS_MAX).filter_map(|other| clash(&own, other)));
-            }
-            others.push(own);
+impl<'a> Port<'a> {
+    fn read(container: Path<'a>, index: usize, port: &'a Value) -> Self {
+        Self {
+            container,
+            index,
+            name: str_at(port, "name"),
+            number: int_at(port, "containerPort").unwrap_or(0),
+            protocol: str_at(port, "protocol"),
+            host_ip: str_at(port, "hostIP"),
+            host_port: int_at(port, "hostPort").unwrap_or(0),
         }
     }
-    warnings.extend(port_names(spec, path));
+}
+
+impl fmt::Display for Port<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.container.item("ports", self.index).fmt(f)
+    }
+}
+
+fn ports(all: &[Port<'_>]) -> Vec<String> {
+    let (mut numbers, mut names) = (Seen::new(), Seen::new());
+    let may_clash =
+        all.iter().any(|port| !port.host_ip.is_empty() || !numbers.insert((port.number, port.protocol)));
+    let repeats_name = all.iter().any(|port| !port.name.is_empty() && !names.insert(port.name));
+    let mut warnings = only_if(may_clash, || port_numbers(all));
+    warnings.extend(only_if(repeats_name, || port_names(all)));
+    warnings
+}
+
+fn port_numbers(all: &[Port<'_>]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut by_number: BTreeMap<(i64, &str), Vec<&Port<'_>>> = BTreeMap::new();
+    for port in all {
+        let Port { name, number, protocol, host_ip, host_port, .. } = *port;
+        if !host_ip.is_empty() && host_port == 0 {
+            let printed = format!(
+                "{{Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{host_ip}}}"
+            );
+            warnings.push(format!("{port}: hostIP set without hostPort: {printed}"));
+        }
+        let others = by_number.entry((number, protocol)).or_default();
+        if warnings.len() < FINDINGS_MAX {
+            warnings.extend(others.iter().take(FINDINGS_MAX).filter_map(|other| clash(port, other)));
+        }
+        others.push(port);
+    }
     warnings
 }
 
@@ -333,23 +397,19 @@ fn clash(own: &Port<'_>, other: &Port<'_>) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!("{}: {what} port definition with {}", own.path, other.path))
+    Some(format!("{own}: {what} port definition with {other}"))
 }
 
-fn port_names(spec: &Value, path: &Path) -> Vec<String> {
-    let mut first: BTreeMap<&str, Path> = BTreeMap::new();
+fn port_names(all: &[Port<'_>]) -> Vec<String> {
+    let mut first: BTreeMap<&str, &Port<'_>> = BTreeMap::new();
     let mut warnings = Vec::new();
-    for (path, container) in walk::all(spec, path) {
-        for (index, port) in list_at(container, "ports").iter().enumerate() {
-            let (name, path) = (str_at(port, "name"), path.child("ports").index(index));
-            match first.get(name) {
-                _ if name.is_empty() => {}
-                Some(other) => warnings.push(format!(
-                    "{path}: duplicate port name {} with {other}, services and probes that select ports by name will use {other}",
-                    quote(name)
-                )),
-                None => drop(first.insert(name, path)),
-            }
+    for port in all.iter().filter(|port| !port.name.is_empty()) {
+        match first.get(port.name) {
+            Some(other) => warnings.push(format!(
+                "{port}: duplicate port name {} with {other}, services and probes that select ports by name will use {other}",
+                quote(port.name)
+            )),
+            None => drop(first.insert(port.name, port)),
         }
     }
     warnings
@@ -358,7 +418,7 @@ fn port_names(spec: &Value, path: &Path) -> Vec<String> {
 fn affinity(spec: &Value, path: &Path) -> Vec<String> {
     let mut warnings = Vec::new();
     for kind in ["podAffinity", "podAntiAffinity"] {
-        let Some(affinity) = at(spec, &format!("affinity.{kind}")) else { continue };
+        let Some(affinity) = at(&spec["affinity"], kind) else { continue };
         let path = path.child(kind);
         for (index, term) in list_at(affinity, REQUIRED).iter().enumerate() {
             if at(term, "labelSelector").is_none() {
@@ -367,7 +427,8 @@ fn affinity(spec: &Value, path: &Path) -> Vec<String> {
         }
         for (index, term) in list_at(affinity, PREFERRED).iter().enumerate() {
             if at(term, "podAffinityTerm.labelSelector").is_none() {
-                let path = path.child(PREFERRED).index(index).child("podAffinityTerm").child("labelSelector");
+                let path = path.item(PREFERRED, index);
+                let path = path.child("podAffinityTerm.labelSelector");
                 warnings.push(no_selector(&path));
             }
         }
@@ -376,7 +437,7 @@ fn affinity(spec: &Value, path: &Path) -> Vec<String> {
 }
 
 fn addresses(spec: &Value, path: &Path) -> Vec<String> {
-    let nameservers_path = path.child("dnsConfig").child("nameservers");
+    let nameservers_path = path.child("dnsConfig.nameservers");
     let nameservers = strings_at(spec, "dnsConfig.nameservers").into_iter().enumerate();
     let aliases = list_at(spec, "hostAliases").iter().enumerate();
     nameservers
@@ -391,8 +452,9 @@ fn addresses(spec: &Value, path: &Path) -> Vec<String> {
 pub(super) fn status(pod: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     for list in ["podIPs", "hostIPs"] {
-        let path = Path::new("status").child(list);
-        for (index, entry) in list_at(pod, &format!("status.{list}")).iter().enumerate() {
+        let path = Path::new("status");
+        let path = path.child(list);
+        for (index, entry) in list_at(&pod["status"], list).iter().enumerate() {
             warnings.extend(ip_warning(&path.index(index).child("ip"), str_at(entry, "ip")));
         }
     }

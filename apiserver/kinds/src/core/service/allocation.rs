@@ -119,7 +119,9 @@ impl PortNeed {
     /// The error for a port that could not be allocated.
     pub fn refused(&self, reason: &str) -> Error {
         let index = self.indexes.first().copied().unwrap_or(0);
-        let path = Path::new("spec.ports").index(index).child("nodePort");
+        let path = Path::new("spec.ports");
+        let path = path.index(index);
+        let path = path.child("nodePort");
         field::invalid(&path, self.requested.unwrap_or(0), reason)
     }
 }
@@ -389,7 +391,8 @@ fn infer_families(new: &mut Value, families: &[Family]) -> Errors {
             Some(family) => named.push(family.as_str().to_owned()),
             None => {
                 let family = Family::of(ip).map_or("unknown", Family::as_str);
-                let path = Path::new("spec.clusterIPs").index(index);
+                let path = Path::new("spec.clusterIPs");
+                let path = path.index(index);
                 errors.push(field::invalid(
                     &path,
                     json!(ips),
@@ -411,7 +414,8 @@ fn unconfigured(new: &Value, families: &[Family]) -> Errors {
     }
     for (index, name) in strings_at(new, "spec.ipFamilies").into_iter().enumerate() {
         if !Family::parse(name).is_some_and(|family| families.contains(&family)) {
-            let path = Path::new("spec.ipFamilies").index(index);
+            let path = Path::new("spec.ipFamilies");
+            let path = path.index(index);
             errors.push(field::invalid(&path, BadValue::from(name), "not configured on this cluster"));
         }
     }

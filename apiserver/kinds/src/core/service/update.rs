@@ -130,7 +130,8 @@ fn ip_families(new: &Value, old: &Value) -> Errors {
     if touches_external_name(new, old) || is_headless(new) || is_headless(old) {
         return Errors::new();
     }
-    let path = Path::new("spec.ipFamilies").index(0);
+    let path = Path::new("spec.ipFamilies");
+    let path = path.index(0);
     let ips = strings_at(new, "spec.clusterIPs");
     let (before, after) = (strings_at(old, "spec.ipFamilies"), strings_at(new, "spec.ipFamilies"));
     let mut errors = Errors::new();

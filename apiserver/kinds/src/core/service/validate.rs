@@ -62,7 +62,8 @@ pub(super) fn service(obj: &Value, old: Option<&Value>) -> Errors {
 
 fn topology_annotations(obj: &Value) -> Option<Error> {
     let (mode, hints) = (annotation(obj, MODE_ANNOTATION)?, annotation(obj, HINTS_ANNOTATION)?);
-    let path = Path::new("metadata.annotations").key(MODE_ANNOTATION);
+    let path = Path::new("metadata.annotations");
+    let path = path.key(MODE_ANNOTATION);
     (mode != hints).then(|| {
         field::invalid(
             &path,
@@ -294,7 +295,8 @@ fn node_ports(obj: &Value, path: &Path) -> Errors {
     if str_at(obj, "spec.type") == "ClusterIP" {
         for (index, port) in ports.iter().enumerate() {
             if node_port(port) != 0 {
-                let path = path.index(index).child("nodePort");
+                let path = path.index(index);
+                let path = path.child("nodePort");
                 errors.push(field::forbidden(&path, "may not be used when `type` is 'ClusterIP'"));
             }
         }
@@ -347,7 +349,8 @@ fn source_ranges(obj: &Value, old: Option<&Value>) -> Errors {
         return errors;
     }
     let Some(value) = annotation(obj, RANGES_ANNOTATION) else { return errors };
-    let path = Path::new("metadata.annotations").key(RANGES_ANNOTATION);
+    let path = Path::new("metadata.annotations");
+    let path = path.key(RANGES_ANNOTATION);
     if !is_balancer {
         errors.push(field::forbidden(&path, BALANCER_ONLY));
     }

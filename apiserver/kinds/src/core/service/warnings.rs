@@ -62,8 +62,9 @@ pub(super) fn of_status(obj: &Value) -> Vec<String> {
 }
 
 fn ips(obj: &Value, name: &str) -> Vec<String> {
-    let path = Path::new("spec").child(name);
-    let ips = strings_at(obj, path.as_str()).into_iter().enumerate();
+    let path = Path::new("spec");
+    let path = path.child(name);
+    let ips = strings_at(&obj["spec"], name).into_iter().enumerate();
     ips.filter_map(|(index, ip)| ip_warning(&path.index(index), ip)).collect()
 }
 

@@ -42,7 +42,7 @@ fn matches_template(spec: &Value, template: &Value) -> bool {
 
 /// Returns an error when the selector in `spec` does not match the labels of the template at `path`.
 pub(crate) fn mismatch(spec: &Value, template: &Value, path: &Path) -> Option<Error> {
-    let path = path.child("metadata").child("labels");
+    let path = path.child("metadata.labels");
     let text = "`selector` does not match template `labels`";
     (!matches_template(spec, template)).then(|| field::invalid(&path, at(template, "metadata.labels"), text))
 }

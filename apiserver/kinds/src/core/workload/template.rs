@@ -6,22 +6,20 @@ use super::selector;
 use crate::core::pod::validate::{self, Options};
 use crate::core::pod::{defaults, features, warnings as pod_warnings};
 use crate::field::{self, Errors, Path};
+use crate::members::change_at;
 use crate::names::dns_label;
-use crate::tree::{at, at_mut, set_default, str_at};
+use crate::tree::{at, set_default, str_at};
 
 /// Sets the defaults of the template.
 pub(crate) fn default(obj: &mut Value) {
     set_default(obj, "spec.template", json!({}));
-    if let Some(template) = at_mut(obj, "spec.template") {
-        defaults::template(template);
-    }
+    change_at(obj, "spec.template", defaults::template);
 }
 
 /// Removes fields that are behind disabled feature gates.
 pub(crate) fn drop_disabled(obj: &mut Value, old: Option<&Value>) {
-    if let Some(template) = at_mut(obj, "spec.template") {
-        features::drop_disabled(template, old.and_then(|old| at(old, "spec.template")));
-    }
+    let old = old.and_then(|old| at(old, "spec.template"));
+    change_at(obj, "spec.template", |template| features::drop_disabled(template, old));
 }
 
 /// The relaxed rules for a template that replaces the one in `old`.
@@ -33,7 +31,7 @@ pub(crate) fn options(old: Option<&Value>) -> Options {
 /// is validated only when the selector can be evaluated.
 pub(crate) fn selected(spec: &Value, path: &Path, options: &Options) -> Errors {
     let mut errors = selector::validate(spec, path);
-    if selector::is_usable(spec) {
+    if errors.is_empty() || selector::is_usable(spec) {
         errors.extend(always_running(spec, path, options));
     } else {
         let value = selector::printed(at(spec, "selector"));

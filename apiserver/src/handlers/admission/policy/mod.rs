@@ -17,9 +17,10 @@ mod validate;
 use super::self_repair;
 use crate::resources::catalog::TranslationCache;
 use crate::resources::status::ApiResult;
-use crate::state::reviewers::{Operation, Reviewer, Rounds, Write, WriteTarget};
+use crate::state::reviewers::{Operation, Phase, Reviewer, Rounds, Write, WriteTarget};
 use crate::state::switches::Plugin;
 use futures::future::BoxFuture;
+use mvcc::View;
 use params::ConvertedParams;
 use schema::Tree;
 use source::{BoundPolicy, PolicyIndex, PolicySource};
@@ -106,6 +107,13 @@ async fn convert_params(
 }
 
 impl Reviewer for Policies {
+    fn is_configured(&self, view: &View, phase: Phase) -> bool {
+        match phase {
+            Phase::Mutating => self.mutating.exists(view),
+            Phase::Validating => self.validating.exists(view),
+        }
+    }
+
     fn mutates(&self, target: &WriteTarget<'_>) -> bool {
         target.operation != Operation::Delete
             && target.cluster.switches.has(Plugin::MutatingAdmissionPolicy)

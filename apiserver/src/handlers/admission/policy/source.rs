@@ -94,6 +94,10 @@ impl PolicySource {
         Self { plurals, index: WatchedValue::new(stored_as) }
     }
 
+    pub(super) fn exists(&self, view: &View) -> bool {
+        self.index.exists(view)
+    }
+
     /// The policies as they are stored now; `None` if there are no bindings.
     pub(super) fn current(&self, cluster: &Cluster<'_>) -> Option<Arc<PolicyIndex>> {
         self.index.current(cluster, |view, known| PolicyIndex::read(self.plurals, cluster, view, known))

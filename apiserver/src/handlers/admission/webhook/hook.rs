@@ -102,6 +102,10 @@ impl HookSource {
         Self { plural, hooks: WatchedValue::new(stored_as), users }
     }
 
+    pub(super) fn exists(&self, view: &View) -> bool {
+        self.hooks.exists(view)
+    }
+
     /// The webhooks as they are stored now; `None` if there are none.
     pub(super) fn current(&self, cluster: &Cluster<'_>) -> Option<Arc<Hooks>> {
         self.hooks.current(cluster, |view, known| self.read(cluster, view, known))

@@ -17,12 +17,13 @@ use crate::remote::{WebhookCredentials, WebhookError};
 use crate::resources::catalog::TranslationCache;
 use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
-use crate::state::reviewers::{Reviewer, Rounds, Write, WriteTarget};
+use crate::state::reviewers::{Phase, Reviewer, Rounds, Write, WriteTarget};
 use crate::state::switches::Plugin;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use hook::{Hook, HookSource};
 use json_tree::json;
+use mvcc::View;
 use review::AdmissionResponse;
 use schema::Tree;
 use schema::go::quote;
@@ -88,6 +89,13 @@ fn concern(source: &HookSource, target: &WriteTarget<'_>) -> bool {
 }
 
 impl Reviewer for Webhooks {
+    fn is_configured(&self, view: &View, phase: Phase) -> bool {
+        match phase {
+            Phase::Mutating => self.mutating.exists(view),
+            Phase::Validating => self.validating.exists(view),
+        }
+    }
+
     fn mutates(&self, target: &WriteTarget<'_>) -> bool {
         target.cluster.switches.has(Plugin::MutatingAdmissionWebhook) && concern(&self.mutating, target)
     }

@@ -7,20 +7,32 @@ use super::options::Options;
 use super::scheduling;
 use super::{Path, walk};
 use crate::field::{self, Error, Errors};
+use crate::members::only_if;
 use crate::meta::annotation;
-use crate::tree::{at, entries_at, str_at};
+use crate::tree::{at, entries_at, map_at, str_at};
 
 pub(crate) const MIRROR: &str = "kubernetes.io/config.mirror";
 pub(crate) const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 pub(crate) const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 pub(crate) const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
-const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
+pub(super) const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const LOCALHOST: &str = "localhost/";
+
+/// Whether a pod or template has an annotation with a profile of seccomp or AppArmor.
+pub(crate) fn has_profile(owner: &Value) -> bool {
+    let is_profile = |name: &String| {
+        name == SECCOMP_POD || name.starts_with(SECCOMP_CONTAINER) || name.starts_with(APP_ARMOR)
+    };
+    map_at(owner, "metadata.annotations").is_some_and(|annotations| annotations.keys().any(is_profile))
+}
 
 /// Validates the annotations that pods interpret. `owner` is the pod or template.
 pub(crate) fn validate(owner: &Value, spec: &Value, path: &Path, options: &Options) -> Errors {
     let mut errors = Errors::new();
+    if at(owner, "metadata.annotations").is_none() {
+        return errors;
+    }
     if let Some(mirror) = annotation(owner, MIRROR).filter(|_| str_at(spec, "nodeName").is_empty()) {
         let text = "must set spec.nodeName if mirror pod annotation is set";
         errors.push(field::invalid(&path.key(MIRROR), mirror, text));
@@ -29,8 +41,9 @@ pub(crate) fn validate(owner: &Value, spec: &Value, path: &Path, options: &Optio
     if !options.any_deletion_cost {
         errors.extend(deletion_cost_error(owner, path));
     }
-    errors.extend(seccomp(owner, path));
-    errors.extend(app_armor(owner, spec, path));
+    let has_profile = has_profile(owner);
+    errors.extend(only_if(has_profile, || seccomp(owner, path)));
+    errors.extend(only_if(has_profile, || app_armor(owner, spec, path)));
     errors
 }
 
@@ -99,7 +112,7 @@ pub(super) fn match_fields(owner: &Value, spec: &Value, path: &Path) -> Errors {
     if let (Some(profile), Some(text)) =
         (at(spec, "securityContext.seccompProfile"), annotation(owner, SECCOMP_POD))
     {
-        let path = path.child("securityContext").child("seccompProfile");
+        let path = path.child("securityContext.seccompProfile");
         errors.extend(profile_matches("seccomp", text, profile, &path));
     }
     for (path, container) in walk::all(spec, path) {
@@ -107,7 +120,7 @@ pub(super) fn match_fields(owner: &Value, spec: &Value, path: &Path) -> Errors {
         if let (Some(profile), Some(text)) =
             (at(container, "securityContext.seccompProfile"), annotation(owner, &name))
         {
-            let path = path.child("securityContext").child("seccompProfile");
+            let path = path.child("securityContext.seccompProfile");
             errors.extend(profile_matches("seccomp", text, profile, &path));
         }
     }
@@ -124,7 +137,7 @@ fn app_armor_matches(owner: &Value, spec: &Value, path: &Path) -> Errors {
         let profile = at(container, "securityContext.appArmorProfile").or(of_pod);
         let name = format!("{APP_ARMOR}{}", str_at(container, "name"));
         if let (Some(profile), Some(text)) = (profile, annotation(owner, &name)) {
-            let path = path.child("securityContext").child("appArmorProfile");
+            let path = path.child("securityContext.appArmorProfile");
             errors.extend(profile_matches("apparmor", text, profile, &path));
         }
     }

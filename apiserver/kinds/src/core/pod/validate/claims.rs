@@ -9,22 +9,16 @@ use super::annotations::MIRROR;
 use super::{Path, label, subdomain, whole};
 use crate::core::pod::internal;
 use crate::field::{self, Errors};
-use crate::meta::annotation;
 use crate::tree::{at, list_at, str_at};
 
 /// The names of the pod's resource claims.
-pub(super) fn names(spec: &Value) -> BTreeSet<&str> {
-    list_at(spec, "resourceClaims")
-        .iter()
-        .map(|claim| str_at(claim, "name"))
-        .filter(|name| !name.is_empty())
-        .collect()
+pub(super) fn names(claims: &[Value]) -> BTreeSet<&str> {
+    claims.iter().map(|claim| str_at(claim, "name")).filter(|name| !name.is_empty()).collect()
 }
 
 /// Validates the pod's resource claims.
 pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &Path) -> Errors {
-    let is_mirror =
-        pod_meta.is_some_and(|meta| annotation(&json_tree::json!({"metadata": meta}), MIRROR).is_some());
+    let is_mirror = pod_meta.is_some_and(|meta| meta["annotations"][MIRROR].is_string());
     let mut seen = BTreeSet::new();
     let mut errors = Errors::new();
     for (index, claim) in list_at(spec, "resourceClaims").iter().enumerate() {

@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use api_objects::pod_resources::quantities::is_sidecar;
 use json_tree::Value;
 
-use super::{Path, Scope, env, label, mounts, probes, resources, restart, security, untrimmed_image};
+use super::{Path, Scope, env, label, mounts, probes, resources, restart, security, untrimmed_image, with};
+use crate::core::pod::fields::Container;
 use crate::field::{self, Error, Errors};
+use crate::members::Seen;
 use crate::names::{port_name, port_number};
 use crate::tree::{at, int_at, list_at, str_at};
 
@@ -26,12 +28,12 @@ const NOT_FOR_EPHEMERAL: [&str; 9] = [
 
 /// Validates the main containers.
 pub(super) fn main(scope: &Scope<'_>, path: &Path) -> Errors {
-    let containers = list_at(scope.spec, "containers");
+    let containers = scope.has.containers.items();
     if containers.is_empty() {
         return field::required(path, "").into();
     }
     let mut errors = Errors::new();
-    let mut names = BTreeSet::new();
+    let mut names = Seen::new();
     for (index, container) in containers.iter().enumerate() {
         let path = path.index(index);
         errors.extend(common(container, scope, &path));
@@ -128,38 +130,47 @@ fn unsupported_ephemeral_fields(container: &Value, path: &Path) -> Errors {
 
 /// Validates the fields that all containers have.
 fn common(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
+    let has = Container::of(container);
     let mut errors = Errors::new();
-    match str_at(container, "name") {
+    match has.name.text() {
         "" => errors.push(field::required(&path.child("name"), "")),
         name => errors.extend(label(name, &path.child("name"))),
     }
-    if str_at(container, "image").is_empty() {
+    if has.image.text().is_empty() {
         errors.push(field::required(&path.child("image"), ""));
     }
     let message_policy = path.child("terminationMessagePolicy");
-    match str_at(container, "terminationMessagePolicy") {
+    match has.termination_message_policy.text() {
         "File" | "FallbackToLogsOnError" => {}
         "" => errors.push(field::required(&message_policy, "")),
         other => {
             errors.push(field::not_supported(&message_policy, other, &["File", "FallbackToLogsOnError"]))
         }
     }
-    errors.extend(ports(container, &path.child("ports")));
-    errors.extend(env::variables(container, &path.child("env")));
-    errors.extend(env::sources(container, &path.child("envFrom")));
-    errors.extend(mounts::mounts(container, scope, &path.child("volumeMounts")));
-    errors.extend(mounts::devices(container, scope, &path.child("volumeDevices")));
-    errors.extend(pull_policy(str_at(container, "imagePullPolicy"), &path.child("imagePullPolicy")));
-    errors.extend(resources::container(container, scope, &path.child("resources")));
-    errors.extend(restart::resize_policy(container, scope, &path.child("resizePolicy")));
-    errors.extend(security::container(container, scope, &path.child("securityContext")));
+    errors.extend(ports(has.ports.items(), &path.child("ports")));
+    errors.extend(env::variables(has.env.items(), scope, &path.child("env")));
+    errors.extend(with(has.env_from, || env::sources(container, &path.child("envFrom"))));
+    errors.extend(with(has.volume_mounts, || mounts::mounts(container, scope, &path.child("volumeMounts"))));
+    errors
+        .extend(with(has.volume_devices, || mounts::devices(container, scope, &path.child("volumeDevices"))));
+    errors.extend(pull_policy(has.image_pull_policy.text(), &path.child("imagePullPolicy")));
+    errors.extend(resources::container(has.resources.value(), scope, &path.child("resources")));
+    errors.extend(with(has.resize_policy, || {
+        restart::resize_policy(container, scope, &path.child("resizePolicy"))
+    }));
+    errors.extend(with(has.security_context, || {
+        security::container(container, scope, &path.child("securityContext"))
+    }));
+    if has.security_context.is_set() {
+        scope.has_context.set(true);
+    }
     errors
 }
 
-fn ports(container: &Value, path: &Path) -> Errors {
+fn ports(ports: &[Value], path: &Path) -> Errors {
     let mut errors = Errors::new();
-    let mut names = BTreeSet::new();
-    for (index, port) in list_at(container, "ports").iter().enumerate() {
+    let mut names = Seen::new();
+    for (index, port) in ports.iter().enumerate() {
         let path = path.index(index);
         let name = str_at(port, "name");
         if !name.is_empty() {
@@ -194,11 +205,15 @@ fn host_port_conflicts(containers: &[Value], path: &Path) -> Errors {
     let mut taken = BTreeSet::new();
     let mut errors = Errors::new();
     for (index, container) in containers.iter().enumerate() {
-        let path = path.index(index).child("ports");
+        let path = path.index(index);
+        let path = path.child("ports");
         for (index, port) in list_at(container, "ports").iter().enumerate() {
             let number = int_at(port, "hostPort").unwrap_or(0);
+            if number == 0 {
+                continue;
+            }
             let key = format!("{}/{}/{number}", str_at(port, "protocol"), str_at(port, "hostIP"));
-            if number != 0 && !taken.insert(key.clone()) {
+            if !taken.insert(key.clone()) {
                 errors.push(field::duplicate(&path.index(index).child("hostPort"), key));
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use json_tree::Value;
 
-use super::{Path, label, mounts, qualified, subdomain, walk};
+use super::{Path, Scope, label, mounts, qualified, subdomain, walk};
 use crate::field::{self, Error, Errors};
 use crate::names::{config_key, environment_variable};
 use crate::quantity::{self, Quantity};
@@ -60,21 +60,23 @@ const BYTE_DIVISORS: [&str; 13] =
     ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
 /// Validates a container's environment variables.
-pub(super) fn variables(container: &Value, path: &Path) -> Errors {
+pub(super) fn variables(variables: &[Value], scope: &Scope<'_>, path: &Path) -> Errors {
     let mut errors = Errors::new();
-    for (index, variable) in list_at(container, "env").iter().enumerate() {
+    for (index, variable) in variables.iter().enumerate() {
         let path = path.index(index);
         match str_at(variable, "name") {
             "" => errors.push(field::required(&path.child("name"), "")),
             name => errors.extend(field::invalid_each(&path.child("name"), name, environment_variable(name))),
         }
-        errors.extend(value_source(variable, &path.child("valueFrom")));
+        if let Some(source) = at(variable, "valueFrom") {
+            scope.has_value_source.set(true);
+            errors.extend(value_source(variable, source, &path.child("valueFrom")));
+        }
     }
     errors
 }
 
-fn value_source(variable: &Value, path: &Path) -> Errors {
-    let Some(source) = at(variable, "valueFrom") else { return Errors::new() };
+fn value_source(variable: &Value, source: &Value, path: &Path) -> Errors {
     let mut errors = Errors::new();
     let mut sources = 0;
     let mut found = |errors_of_source: Errors| {
@@ -237,7 +239,8 @@ pub(super) fn sources(container: &Value, list_path: &Path) -> Errors {
         for name in ["configMapRef", "secretRef"] {
             let Some(reference) = at(source, name) else { continue };
             sources += 1;
-            let path = path.child(name).child("name");
+            let path = path.child(name);
+            let path = path.child("name");
             match str_at(reference, "name") {
                 "" => errors.push(field::required(&path, "")),
                 name => {
@@ -272,8 +275,8 @@ pub(super) fn file_volumes(spec: &Value, path: &Path) -> Errors {
         for (index, variable) in list_at(container, "env").iter().enumerate() {
             let Some(reference) = at(variable, "valueFrom.fileKeyRef") else { continue };
             let name = str_at(reference, "volumeName");
-            let path =
-                path.child("env").index(index).child("valueFrom").child("fileKeyRef").child("volumeName");
+            let path = path.item("env", index);
+            let path = path.child("valueFrom.fileKeyRef.volumeName");
             match volumes.get(name) {
                 None => errors.push(field::not_found(&path, name)),
                 Some(volume) if at(volume, "emptyDir").is_none() => {

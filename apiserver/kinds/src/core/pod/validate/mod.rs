@@ -24,36 +24,44 @@ pub(crate) mod volume_claims;
 pub(crate) mod volume_sources;
 mod volumes;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use json_tree::Value;
 
 use super::containers as walk;
+use super::fields::Spec;
 use crate::field::{self, Error, Errors, Path};
+use crate::members::{Member, only_if};
 use crate::meta::{self, validate_annotations, validate_labels};
 use crate::names::{dns_label, dns_subdomain, inclusive_range, qualified_name, subdomain_rule};
-use crate::tree::{at, bool_at, int_at, list_at, str_at};
+use crate::tree::{at, list_at, str_at};
 
 pub(crate) use options::Options;
 
 /// The parts of a spec that the validation of other parts depends on.
 struct Scope<'a> {
     spec: &'a Value,
+    has: &'a Spec<'a>,
     options: &'a Options,
     /// Valid volumes by name.
     volumes: BTreeMap<&'a str, &'a Value>,
     /// Names of the pod's resource claims.
     claims: BTreeSet<&'a str>,
+    /// Whether one of the containers that were validated so far has a security context.
+    has_context: Cell<bool>,
+    /// Whether one of them has a variable with `valueFrom`.
+    has_value_source: Cell<bool>,
 }
 
 impl Scope<'_> {
     fn grace_seconds(&self) -> Option<i64> {
-        int_at(self.spec, "terminationGracePeriodSeconds")
+        self.has.grace.value().as_i64()
     }
 
     /// Whether the pod shares the host's user namespace, which is the default.
     fn shares_host_users(&self) -> bool {
-        bool_at(self.spec, "hostUsers") != Some(false)
+        self.has.host_users.value().as_bool() != Some(false)
     }
 }
 
@@ -69,7 +77,7 @@ pub(crate) fn create(pod: &Value, options: &Options) -> Errors {
         let text = "cannot be set until all schedulingGates have been cleared";
         errors.push(field::forbidden(&path.child("nodeName"), text));
     }
-    errors.extend(annotations::match_fields(pod, spec, &path));
+    errors.extend(only_if(annotations::has_profile(pod), || annotations::match_fields(pod, spec, &path)));
     errors
 }
 
@@ -95,10 +103,12 @@ pub(crate) fn metadata_and_spec(pod: &Value, options: &Options) -> Errors {
 fn tokens_without_account(spec: &Value, path: &Path) -> Errors {
     let mut errors = Errors::new();
     for (index, volume) in list_at(spec, "volumes").iter().enumerate() {
-        let sources = path.child("volumes").index(index).child("projected").child("sources");
+        let sources = path.item("volumes", index);
+        let sources = sources.child("projected.sources");
         for (index, source) in list_at(volume, "projected.sources").iter().enumerate() {
             if at(source, "serviceAccountToken").is_some() {
-                let path = sources.index(index).child("serviceAccountToken");
+                let path = sources.index(index);
+                let path = path.child("serviceAccountToken");
                 errors.push(field::forbidden(
                     &path,
                     "must not be specified when serviceAccountName is not set",
@@ -134,7 +144,9 @@ pub(crate) fn template(template: &Value, path: &Path, options: &Options) -> Erro
     let spec_path = path.child("spec");
     let mut errors = template_metadata(template, path, options);
     errors.extend(pod_spec(spec, None, &spec_path, options));
-    errors.extend(annotations::match_fields(template, spec, &spec_path));
+    errors.extend(only_if(annotations::has_profile(template), || {
+        annotations::match_fields(template, spec, &spec_path)
+    }));
     if !list_at(spec, "ephemeralContainers").is_empty() {
         let text = "ephemeral containers not allowed in pod template";
         errors.push(field::forbidden(&spec_path.child("ephemeralContainers"), text));
@@ -144,82 +156,110 @@ pub(crate) fn template(template: &Value, path: &Path, options: &Options) -> Erro
 
 /// Validates a pod spec. `pod_meta` is the metadata of the pod; for templates it is absent.
 pub(crate) fn pod_spec(spec: &Value, pod_meta: Option<&Value>, path: &Path, options: &Options) -> Errors {
+    let has = &Spec::of(spec);
     let mut errors = Errors::new();
-    if at(spec, "terminationGracePeriodSeconds").is_none() {
+    if !has.grace.is_set() {
         errors.push(field::required(&path.child("terminationGracePeriodSeconds"), ""));
     }
-    let (volumes, volume_errors) = volumes::validate(spec, pod_meta, &path.child("volumes"), options);
+    let (volumes, volume_errors) =
+        volumes::validate(has.volumes.items(), pod_meta, &path.child("volumes"), options);
     errors.extend(volume_errors);
-    let scope = Scope { spec, options, volumes, claims: claims::names(spec) };
-    errors.extend(claims::validate(spec, pod_meta, &path.child("resourceClaims")));
+    let claims = claims::names(has.resource_claims.items());
+    let (has_context, has_value_source) = Default::default();
+    let scope = Scope { spec, has, options, volumes, claims, has_context, has_value_source };
+    errors.extend(with(has.resource_claims, || {
+        claims::validate(spec, pod_meta, &path.child("resourceClaims"))
+    }));
     errors.extend(containers::main(&scope, &path.child("containers")));
-    errors.extend(containers::init(&scope, &path.child("initContainers")));
-    errors.extend(containers::ephemeral(&scope, &path.child("ephemeralContainers")));
-    errors.extend(resources::pod_level(&scope, path));
-    errors.extend(network::host_ports(spec, path, options));
-    errors.extend(restart_policy(spec, path));
-    errors.extend(network::dns_policy(spec, path));
-    errors.extend(validate_labels(spec, "nodeSelector", &path.child("nodeSelector")));
-    errors.extend(security::pod(spec, path, options));
-    errors.extend(scheduling::affinity(spec, options, &path.child("affinity")));
-    errors.extend(network::dns_config(spec, &path.child("dnsConfig")));
-    errors.extend(scheduling::readiness_gates(spec, &path.child("readinessGates")));
-    errors.extend(scheduling::gates(spec, &path.child("schedulingGates")));
-    errors.extend(scheduling::spread_constraints(spec, options, &path.child("topologySpreadConstraints")));
-    errors.extend(os::host_process(spec, path));
-    errors.extend(security::host_users(spec, path, options));
-    errors.extend(network::hostname_override(spec, path));
-    errors.extend(references(spec, path, options));
-    errors.extend(os::validate(spec, path));
-    errors.extend(scheduling_group(spec, &path.child("schedulingGroup")));
-    errors.extend(env::file_volumes(spec, path));
+    errors.extend(with(has.init_containers, || containers::init(&scope, &path.child("initContainers"))));
+    errors.extend(with(has.ephemeral_containers, || {
+        containers::ephemeral(&scope, &path.child("ephemeralContainers"))
+    }));
+    errors.extend(with(has.resources, || resources::pod_level(&scope, path)));
+    errors.extend(with(has.host_network, || network::host_ports(spec, path, options)));
+    errors.extend(restart_policy(has.restart_policy.text(), path));
+    errors.extend(network::dns_policy(has.dns_policy.text(), path));
+    errors.extend(with(has.node_selector, || {
+        validate_labels(spec, "nodeSelector", &path.child("nodeSelector"))
+    }));
+    let has_context = has.security_context.map().is_some_and(|context| !context.is_empty());
+    errors.extend(only_if(has_context || has.share_process_namespace.is_set(), || {
+        security::pod(spec, path, options)
+    }));
+    errors.extend(placement(&scope, path));
+    errors.extend(only_if(has_context || scope.has_context.get(), || os::host_process(spec, path)));
+    errors.extend(with(has.host_users, || security::host_users(spec, path, options)));
+    errors.extend(with(has.hostname_override, || network::hostname_override(spec, path)));
+    errors.extend(references(&scope, path));
+    errors.extend(with(has.os, || os::validate(spec, path)));
+    errors.extend(with(has.scheduling_group, || scheduling_group(spec, &path.child("schedulingGroup"))));
+    errors.extend(only_if(scope.has_value_source.get(), || env::file_volumes(spec, path)));
+    errors
+}
+
+/// Runs rules that concern only specs or containers with this field.
+#[inline]
+#[track_caller]
+fn with(field: Member<'_>, rules: impl FnOnce() -> Errors) -> Errors {
+    only_if(field.is_set(), rules)
+}
+
+/// Validates the fields that decide where and when the pod runs, and the field that upstream validates between them.
+fn placement(scope: &Scope<'_>, path: &Path) -> Errors {
+    let Scope { spec, has, options, .. } = *scope;
+    let mut errors = with(has.affinity, || scheduling::affinity(spec, options, &path.child("affinity")));
+    let needs_config = has.dns_config.is_set() || has.dns_policy.text() == "None";
+    errors.extend(only_if(needs_config, || network::dns_config(spec, &path.child("dnsConfig"))));
+    errors.extend(with(has.readiness_gates, || {
+        scheduling::readiness_gates(spec, &path.child("readinessGates"))
+    }));
+    errors.extend(with(has.scheduling_gates, || scheduling::gates(spec, &path.child("schedulingGates"))));
+    let path = path.child("topologySpreadConstraints");
+    errors.extend(with(has.spread, || scheduling::spread_constraints(spec, options, &path)));
     errors
 }
 
 /// Validates the names of other objects and the fields that upstream validates between them.
-fn references(spec: &Value, path: &Path, options: &Options) -> Errors {
-    let mut errors = Errors::new();
-    errors.extend(optional_subdomain(spec, path, "serviceAccountName"));
-    errors.extend(optional_subdomain(spec, path, "nodeName"));
-    if let Some(seconds) =
-        int_at(spec, "activeDeadlineSeconds").filter(|seconds| !(1..=i64::from(i32::MAX)).contains(seconds))
-    {
+fn references(scope: &Scope<'_>, path: &Path) -> Errors {
+    let Scope { spec, has, options, .. } = *scope;
+    let mut errors = optional_subdomain(has.service_account_name, &path.child("serviceAccountName"));
+    errors.extend(optional_subdomain(has.node_name, &path.child("nodeName")));
+    let deadline = has.active_deadline_seconds.value().as_i64();
+    if let Some(seconds) = deadline.filter(|seconds| !(1..=i64::from(i32::MAX)).contains(seconds)) {
         let text = inclusive_range(1, i64::from(i32::MAX));
         errors.push(field::invalid(&path.child("activeDeadlineSeconds"), seconds, text));
     }
-    for name in ["hostname", "subdomain"] {
-        let value = str_at(spec, name);
+    for (name, value) in [("hostname", has.hostname.text()), ("subdomain", has.subdomain.text())] {
         if !value.is_empty() {
             errors.extend(label(value, &path.child(name)));
         }
     }
-    errors.extend(scheduling::tolerations(list_at(spec, "tolerations"), options, &path.child("tolerations")));
-    errors.extend(network::host_aliases(spec, &path.child("hostAliases")));
-    errors.extend(optional_subdomain(spec, path, "priorityClassName"));
-    if let Some(name) = at(spec, "runtimeClassName").and_then(Value::as_str) {
+    errors.extend(scheduling::tolerations(has.tolerations.items(), options, &path.child("tolerations")));
+    errors.extend(with(has.host_aliases, || network::host_aliases(spec, &path.child("hostAliases"))));
+    errors.extend(optional_subdomain(has.priority_class_name, &path.child("priorityClassName")));
+    if let Some(name) = has.runtime_class_name.value().as_str() {
         errors.extend(subdomain(name, &path.child("runtimeClassName")));
     }
-    errors.extend(preemption_policy(spec, &path.child("preemptionPolicy")));
-    errors.extend(resources::overhead(spec, options, &path.child("overhead")));
+    errors.extend(preemption_policy(has.preemption_policy, &path.child("preemptionPolicy")));
+    errors.extend(with(has.overhead, || resources::overhead(spec, options, &path.child("overhead"))));
     errors
 }
 
-fn optional_subdomain(spec: &Value, path: &Path, name: &str) -> Errors {
-    let value = str_at(spec, name);
-    if value.is_empty() { Errors::new() } else { subdomain(value, &path.child(name)) }
+fn optional_subdomain(name: Member<'_>, path: &Path) -> Errors {
+    if name.text().is_empty() { Errors::new() } else { subdomain(name.text(), path) }
 }
 
-fn restart_policy(spec: &Value, path: &Path) -> Option<Error> {
+fn restart_policy(policy: &str, path: &Path) -> Option<Error> {
     let path = path.child("restartPolicy");
-    match str_at(spec, "restartPolicy") {
+    match policy {
         "Always" | "OnFailure" | "Never" => None,
         "" => Some(field::required(&path, "")),
         other => Some(field::not_supported(&path, other, &["Always", "OnFailure", "Never"])),
     }
 }
 
-fn preemption_policy(spec: &Value, path: &Path) -> Option<Error> {
-    match at(spec, "preemptionPolicy").and_then(Value::as_str)? {
+fn preemption_policy(policy: Member<'_>, path: &Path) -> Option<Error> {
+    match policy.value().as_str()? {
         "PreemptLowerPriority" | "Never" => None,
         "" => Some(field::required(path, "")),
         other => Some(field::not_supported(path, other, &["PreemptLowerPriority", "Never"])),
@@ -258,6 +298,6 @@ fn positive(value: i64, path: &Path) -> Option<Error> {
 }
 
 /// The path for errors about the whole object. Upstream prints an empty path as `[]`.
-pub(crate) fn whole() -> Path {
+pub(crate) fn whole() -> Path<'static> {
     Path::new("[]")
 }

@@ -6,13 +6,14 @@ use json_tree::Value;
 
 use super::{Path, Scope};
 use crate::field::{self, Error, Errors};
+use crate::members::Seen;
 use crate::tree::{at, bool_at, by_text, list_at, str_at};
 
 /// Validates a container's volume mounts.
 pub(super) fn mounts(container: &Value, scope: &Scope<'_>, list_path: &Path) -> Errors {
     let [by_name, by_place] =
         ["name", "devicePath"].map(|key| by_text(list_at(container, "volumeDevices"), key));
-    let mut places = BTreeSet::new();
+    let mut places = Seen::new();
     let mut errors = Errors::new();
     for (index, mount) in list_at(container, "volumeMounts").iter().enumerate() {
         let path = list_path.index(index);
@@ -157,7 +158,8 @@ pub(super) fn relative_path(place: &str, path: &Path) -> Errors {
 
 /// Validates that a path does not contain `..`.
 pub(crate) fn no_backsteps(place: &str, path: &Path) -> Option<Error> {
-    place.split('/').any(|part| part == "..").then(|| field::invalid(path, place, "must not contain '..'"))
+    let mut parts = place.as_bytes().split(|byte| *byte == b'/');
+    parts.any(|part| part == b"..").then(|| field::invalid(path, place, "must not contain '..'"))
 }
 
 /// Validates a path below a volume. Names that start with `..` are reserved for the kubelet.

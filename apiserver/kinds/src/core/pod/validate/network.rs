@@ -24,7 +24,8 @@ pub(super) fn host_ports(spec: &Value, path: &Path, options: &Options) -> Errors
     }
     let mut errors = Errors::new();
     for (index, container) in list_at(spec, "containers").iter().enumerate() {
-        let path = path.child("containers").index(index).child("ports");
+        let path = path.item("containers", index);
+        let path = path.child("ports");
         for (index, port) in list_at(container, "ports").iter().enumerate() {
             let host_port = int_at(port, "hostPort").unwrap_or(0);
             // A template may omit the host port, because defaulting sets it when a pod is created.
@@ -39,9 +40,9 @@ pub(super) fn host_ports(spec: &Value, path: &Path, options: &Options) -> Errors
 }
 
 /// Validates the DNS policy.
-pub(super) fn dns_policy(spec: &Value, path: &Path) -> Option<Error> {
+pub(super) fn dns_policy(policy: &str, path: &Path) -> Option<Error> {
     let path = path.child("dnsPolicy");
-    match str_at(spec, "dnsPolicy") {
+    match policy {
         "ClusterFirstWithHostNet" | "ClusterFirst" | "Default" | "None" => None,
         "" => Some(field::required(&path, "")),
         other => {

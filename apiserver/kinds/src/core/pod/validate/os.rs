@@ -55,7 +55,7 @@ fn not_on_linux(spec: &Value, path: &Path) -> Errors {
     let forbidden =
         |path: Path| field::forbidden(&path.child("securityContext").child("windowsOptions"), text);
     let has_options = |owner: &Value| at(owner, "securityContext.windowsOptions").is_some();
-    let mut errors: Errors = has_options(spec).then(|| forbidden(path.clone())).into_iter().collect();
+    let mut errors: Errors = has_options(spec).then(|| forbidden(*path)).into_iter().collect();
     errors.extend(
         walk::all(spec, path).filter(|(_, owner)| has_options(owner)).map(|(path, _)| forbidden(path)),
     );
@@ -95,7 +95,7 @@ pub(super) fn host_process(spec: &Value, path: &Path) -> Errors {
         if let (Some(of_pod), Some(own)) = (of_pod, own)
             && of_pod != own
         {
-            let path = path.child("securityContext").child("windowsOptions").child("hostProcess");
+            let path = path.child("securityContext.windowsOptions.hostProcess");
             let text = format!("pod hostProcess value must be identical if both are specified, was {of_pod}");
             errors.push(field::invalid(&path, own, text));
         }

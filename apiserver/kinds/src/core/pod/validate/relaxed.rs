@@ -13,6 +13,7 @@ use super::selectors::{REQUIRED, label_keys, pod_affinity_terms};
 use super::{annotations, security, volumes};
 use crate::core::pod::containers::each;
 use crate::field::Path;
+use crate::meta::annotation;
 use crate::quantity;
 use crate::selector::{Leniency, validate_label_selector};
 use crate::tree::{at, bool_at, list_at, map_at, str_at};
@@ -21,6 +22,17 @@ impl Options {
     /// The rules for a new pod, or for a pod that replaces `old`.
     pub(crate) fn pod(old: Option<&Value>) -> Options {
         Options { is_pod: true, ..Options::template(old) }
+    }
+
+    /// The part of [`Options::pod`] that the annotations of `new` depend on. It does not read the containers.
+    pub(crate) fn annotations(new: &Value, old: &Value) -> Options {
+        Options {
+            is_pod: true,
+            any_deletion_cost: annotations::deletion_cost_error(old, &Path::root()).is_some(),
+            comparing_tolerations: annotation(new, annotations::TOLERATIONS).is_some()
+                && compares(&old["spec"]),
+            ..Options::default()
+        }
     }
 
     /// The rules for a new template, or for a template that replaces `old`, which may also be a pod.
@@ -32,18 +44,13 @@ impl Options {
             is_pod: false,
             any_deletion_cost: annotations::deletion_cost_error(old, &Path::root()).is_some(),
             any_affinity_values: has_bad_affinity_selector(spec),
-            any_node_affinity_values: has_invalid_node_value(
-                spec,
-                &format!("affinity.nodeAffinity.{REQUIRED}"),
-            ),
+            any_node_affinity_values: has_invalid_node_value(&spec["affinity"]["nodeAffinity"], REQUIRED),
             any_huge_pages: each(spec).any(has_odd_huge_pages) || odd_huge_pages(spec, "overhead"),
             any_spread_selectors: has_bad_spread_selector(spec),
             old_spread_keys: has_bad_spread_keys(spec),
             any_token_path: volumes::has_outside_token(spec),
             any_sysctls: security::has_shared_sysctl(spec),
-            comparing_tolerations: list_at(spec, "tolerations")
-                .iter()
-                .any(|toleration| matches!(str_at(toleration, "operator"), "Lt" | "Gt")),
+            comparing_tolerations: compares(spec),
             users_with_host_network: bool_at(spec, "hostUsers") == Some(false)
                 && bool_at(spec, "hostNetwork") == Some(true),
             users_with_devices: bool_at(spec, "hostUsers") == Some(false)
@@ -52,6 +59,12 @@ impl Options {
             restarting_init_resize: list_at(spec, "initContainers").iter().any(restarts_on_resize),
         }
     }
+}
+
+fn compares(spec: &Value) -> bool {
+    list_at(spec, "tolerations")
+        .iter()
+        .any(|toleration| matches!(str_at(toleration, "operator"), "Lt" | "Gt"))
 }
 
 fn has_bad_affinity_selector(spec: &Value) -> bool {

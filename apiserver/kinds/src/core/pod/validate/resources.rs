@@ -13,7 +13,7 @@ use crate::field::{self, Error, Errors};
 use crate::meta;
 use crate::names::qualified_name;
 use crate::quantity::{self, Quantity};
-use crate::tree::{at, list_at, str_at};
+use crate::tree::{at, list_at, map_at, str_at};
 
 /// The resource names without a domain that upstream defines, including those of quotas.
 pub(crate) const STANDARD: [&str; 20] = [
@@ -47,8 +47,7 @@ enum Level {
 }
 
 /// Validates a container's resources.
-pub(super) fn container(container: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
-    let resources = at(container, "resources").unwrap_or(&Value::Null);
+pub(super) fn container(resources: &Value, scope: &Scope<'_>, path: &Path) -> Errors {
     requirements(resources, Level::Container, &scope.claims, scope.options, path)
 }
 
@@ -102,7 +101,9 @@ fn consistency(spec: &Value, path: &Path) -> Errors {
     for (index, container) in list_at(spec, "containers").iter().enumerate() {
         for (name, own) in resources_at(container, "resources.limits") {
             if let Some(limit) = limits.get(&name).filter(|limit| own > **limit) {
-                let path = path.child("containers").index(index).key(&name).child("limits");
+                let path = path.item("containers", index);
+                let path = path.key(&name);
+                let path = path.child("limits");
                 let text = format!("must be less than or equal to pod limits of {limit}");
                 errors.push(field::invalid(&path, own.to_string(), text));
             }
@@ -118,16 +119,18 @@ fn requirements(
     options: &Options,
     path: &Path,
 ) -> Errors {
-    let (limits, requests) = (resources_at(resources, "limits"), resources_at(resources, "requests"));
+    let (limits, requests) = (map_at(resources, "limits"), map_at(resources, "requests"));
     let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
     let mut errors = Errors::new();
-    for (name, limit) in &limits {
+    for (name, limit) in limits.into_iter().flatten() {
+        let limit = &quantity::of(limit);
         errors.extend(entry(name, limit, level, &limits_path.key(name)));
         errors.extend(huge_page_amount(name, limit, options, &limits_path.key(name)));
     }
-    for (name, request) in &requests {
+    for (name, request) in requests.into_iter().flatten() {
+        let request = &quantity::of(request);
         errors.extend(entry(name, request, level, &requests_path.key(name)));
-        match limits.get(name) {
+        match limits.and_then(|limits| limits.get(name)).map(quantity::of).as_ref() {
             Some(limit) if request != limit && !may_overcommit(name) => {
                 let text = format!("must be equal to {name} limit of {limit}");
                 errors.push(field::invalid(&requests_path, request.to_string(), text));
@@ -144,25 +147,34 @@ fn requirements(
         }
         errors.extend(huge_page_amount(name, request, options, &requests_path.key(name)));
     }
-    let mut names = limits.keys().chain(requests.keys());
-    let has_ordinary = names.clone().any(|name| matches!(name.as_str(), "cpu" | "memory"));
-    if !has_ordinary && names.any(|name| is_huge_page(name)) {
+    let has = |is_it: fn(&str) -> bool| {
+        [limits, requests].iter().flatten().any(|all| all.keys().any(|name| is_it(name)))
+    };
+    if !has(is_ordinary) && has(is_huge_page) {
         errors.push(field::forbidden(path, "HugePages require cpu or memory"));
     }
-    errors.extend(claims::references(list_at(resources, "claims"), of_pod, &path.child("claims")));
+    if let claims @ [_, ..] = list_at(resources, "claims") {
+        errors.extend(claims::references(claims, of_pod, &path.child("claims")));
+    }
     errors
+}
+
+/// Whether a resource is CPU or memory, which are valid at each level and may have fractions.
+fn is_ordinary(name: &str) -> bool {
+    matches!(name, "cpu" | "memory")
 }
 
 /// Validates the name and the amount of one resource.
 fn entry(name: &str, amount: &Quantity, level: Level, path: &Path) -> Errors {
     let mut errors = match level {
+        _ if is_ordinary(name) => Errors::new(),
         Level::Container => container_name(name, path),
         Level::Pod => pod_name(name, path),
     };
     if quantity::is_negative(amount) {
         errors.push(field::invalid(path, amount.to_string(), meta::NOT_NEGATIVE));
     }
-    if is_counted(name) && !quantity::is_whole(amount) {
+    if !is_ordinary(name) && is_counted(name) && !quantity::is_whole(amount) {
         errors.push(field::invalid(path, amount.to_string(), "must be an integer"));
     }
     errors

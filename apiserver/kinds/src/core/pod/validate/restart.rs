@@ -110,7 +110,8 @@ pub(super) fn no_restart_on_resize(container: &Value, path: &Path) -> Errors {
         .enumerate()
         .filter(|(_, policy)| restarts(policy))
         .map(|(index, _)| {
-            let path = path.child("resizePolicy").index(index).child("restartPolicy");
+            let path = path.item("resizePolicy", index);
+            let path = path.child("restartPolicy");
             let text = "must not be set to 'RestartContainer' for non-sidecar initContainers";
             field::invalid(&path, "RestartContainer", text)
         })

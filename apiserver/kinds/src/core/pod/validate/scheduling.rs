@@ -20,7 +20,7 @@ pub(super) fn affinity(spec: &Value, options: &Options, path: &Path) -> Errors {
         errors.extend(node_affinity(affinity, options, &path.child("nodeAffinity")));
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
-        if let Some(affinity) = at(spec, &format!("affinity.{kind}")) {
+        if let Some(affinity) = at(&spec["affinity"], kind) {
             errors.extend(pod_affinity(affinity, options, &path.child(kind)));
         }
     }
@@ -33,7 +33,7 @@ fn node_affinity(affinity: &Value, options: &Options, path: &Path) -> Errors {
         errors.extend(node_selector(required, options.any_node_affinity_values, &path.child(REQUIRED)));
     }
     for (index, term) in list_at(affinity, PREFERRED).iter().enumerate() {
-        let path = path.child(PREFERRED).index(index);
+        let path = path.item(PREFERRED, index);
         errors.extend(weight(term, &path));
         let preference = at(term, "preference").unwrap_or(&Value::Null);
         errors.extend(node_selector_term(preference, true, &path.child("preference")));
@@ -54,7 +54,7 @@ pub(crate) fn node_selector(selector: &Value, any_values: bool, path: &Path) -> 
 
 /// Whether the node selector at `path` of a stored object contains an invalid label value.
 pub(crate) fn has_invalid_node_value(owner: &Value, path: &str) -> bool {
-    list_at(owner, &format!("{path}.nodeSelectorTerms"))
+    list_at(at(owner, path).unwrap_or(&Value::Null), "nodeSelectorTerms")
         .iter()
         .flat_map(|term| list_at(term, "matchExpressions"))
         .flat_map(|requirement| strings_at(requirement, "values"))
@@ -141,7 +141,7 @@ fn pod_affinity(affinity: &Value, options: &Options, path: &Path) -> Errors {
         errors.extend(pod_affinity_term(term, options, &path.child(REQUIRED).index(index)));
     }
     for (index, term) in list_at(affinity, PREFERRED).iter().enumerate() {
-        let path = path.child(PREFERRED).index(index);
+        let path = path.item(PREFERRED, index);
         errors.extend(weight(term, &path));
         let term = at(term, "podAffinityTerm").unwrap_or(&Value::Null);
         errors.extend(pod_affinity_term(term, options, &path.child("podAffinityTerm")));

@@ -44,7 +44,7 @@ pub(super) fn pod(spec: &Value, spec_path: &Path, options: &Options) -> Errors {
     }
     for (index, group) in list_at(context, "supplementalGroups").iter().enumerate() {
         let group = group.as_i64().unwrap_or(0);
-        let path = path.child("supplementalGroups").index(index);
+        let path = path.item("supplementalGroups", index);
         errors.extend(numeric_id(group).map(|text| field::invalid(&path, group, text)));
     }
     if bool_at(spec, "shareProcessNamespace") == Some(true) && bool_at(spec, "hostPID") == Some(true) {
@@ -115,7 +115,9 @@ fn sysctls(spec: &Value, options: &Options, path: &Path) -> Errors {
     let mut seen = BTreeSet::new();
     let mut errors = Errors::new();
     for (index, sysctl) in list_at(spec, "securityContext.sysctls").iter().enumerate() {
-        let (name, path) = (str_at(sysctl, "name"), path.index(index).child("name"));
+        let name = str_at(sysctl, "name");
+        let path = path.index(index);
+        let path = path.child("name");
         if name.is_empty() {
             errors.push(field::required(&path, ""));
         } else if !is_sysctl(name) {

@@ -17,8 +17,9 @@ pub(crate) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecut
 /// All terms of the pod's affinity and anti-affinity to other pods.
 pub(crate) fn pod_affinity_terms(spec: &Value) -> impl Iterator<Item = &Value> {
     ["podAffinity", "podAntiAffinity"].into_iter().flat_map(move |kind| {
-        let weighted = list_at(spec, &format!("affinity.{kind}.{PREFERRED}")).iter();
-        let required = list_at(spec, &format!("affinity.{kind}.{REQUIRED}")).iter();
+        let affinity = &spec["affinity"][kind];
+        let weighted = list_at(affinity, PREFERRED).iter();
+        let required = list_at(affinity, REQUIRED).iter();
         weighted.filter_map(|term| at(term, "podAffinityTerm")).chain(required)
     })
 }
@@ -42,7 +43,7 @@ pub(super) fn label_keys(owner: &Value, path: &Path) -> Errors {
     errors.extend(selected_twice(owner, &matching, path));
     let mismatching = BTreeSet::from_iter(mismatching);
     for (index, key) in matching.iter().enumerate().filter(|(_, key)| mismatching.contains(*key)) {
-        let path = path.child("matchLabelKeys").index(index);
+        let path = path.item("matchLabelKeys", index);
         errors.push(field::invalid(&path, *key, "exists in both matchLabelKeys and mismatchLabelKeys"));
     }
     errors

@@ -7,6 +7,7 @@ use json_tree::Value;
 use super::options::Options;
 use super::{Path, label, mounts, volume_sources};
 use crate::field::{self, Error, Errors};
+use crate::members::present;
 use crate::names::dns_subdomain;
 use crate::tree::{at, list_at, str_at};
 
@@ -47,12 +48,11 @@ const SOURCES: [(&str, &str, &str); 30] = [
 
 /// Returns the valid volumes by name, and the errors in all others.
 pub(super) fn validate<'a>(
-    spec: &'a Value,
+    volumes: &'a [Value],
     pod_meta: Option<&Value>,
     path: &Path,
     options: &Options,
 ) -> (BTreeMap<&'a str, &'a Value>, Errors) {
-    let volumes = list_at(spec, "volumes");
     let pod_name = pod_meta.map_or("", |meta| str_at(meta, "name"));
     let created: BTreeSet<String> = volumes
         .iter()
@@ -91,8 +91,14 @@ pub(super) fn validate<'a>(
 fn source(volume: &Value, pod_name: &str, path: &Path, options: &Options) -> Errors {
     let mut errors = Errors::new();
     let mut found = false;
-    for (name, second, own) in SOURCES {
-        let Some(source) = at(volume, name) else { continue };
+    let position = |(name, _)| SOURCES.iter().position(|(known, ..)| *known == name);
+    // One bit for each source, so that the few that are present are visited in the order of the table.
+    let mut given =
+        present(volume).filter_map(position).fold(0u32, |given, position| given | (1 << position));
+    while given != 0 {
+        let (name, second, own) = SOURCES[given.trailing_zeros() as usize];
+        given &= given - 1;
+        let source = &volume[name];
         if found {
             errors.push(field::forbidden(&path.child(second), "may not specify more than 1 volume type"));
         } else {

@@ -1,7 +1,5 @@
 //! Validation of projected volumes, which combine several sources in one directory.
 
-use std::collections::BTreeSet;
-
 use json_tree::Value;
 
 use super::{downward_item, file_mode, key_to_path};
@@ -10,6 +8,7 @@ use crate::core::pod::validate::Options;
 use crate::core::pod::validate::mounts::unreserved_path;
 use crate::core::serviceaccount::token_validity_error;
 use crate::field::{self, Error, Errors, Path};
+use crate::members::Seen;
 use crate::names::dns_subdomain;
 use crate::selector::{Leniency, validate_label_selector};
 use crate::tree::{at, int_at, list_at, str_at};
@@ -17,9 +16,9 @@ use crate::tree::{at, int_at, list_at, str_at};
 /// Validates a projected volume.
 pub(super) fn validate(source: &Value, path: &Path, options: &Options) -> Errors {
     let mut errors: Errors = file_mode(source, "defaultMode", path).into_iter().collect();
-    let mut files = Files { path, taken: BTreeSet::new() };
+    let mut files = Files { path, taken: Seen::new() };
     for (index, source) in list_at(source, "sources").iter().enumerate() {
-        let path = path.child("sources").index(index);
+        let path = path.item("sources", index);
         errors.extend(projection(source, &path, &mut files, options));
         if source.as_object().is_some_and(|sources| sources.len() > 1) {
             errors.push(field::forbidden(&path, "may not specify more than 1 volume type per source"));
@@ -30,8 +29,8 @@ pub(super) fn validate(source: &Value, path: &Path, options: &Options) -> Errors
 
 /// The files of one volume, whose paths must be unique.
 struct Files<'a> {
-    path: &'a Path,
-    taken: BTreeSet<&'a str>,
+    path: &'a Path<'a>,
+    taken: Seen<&'a str>,
 }
 
 impl<'a> Files<'a> {
