@@ -15,11 +15,13 @@ mod compare;
 mod element;
 mod extract;
 mod managers;
+mod record;
 mod set;
 mod shape;
 
 pub use compare::{Comparison, compare};
 pub use element::FieldsError;
 pub use extract::of;
-pub use managers::{Manager, Operation, Version, Write, decode_managers, encode_managers, update_managers};
+pub use managers::{Version, Write, update_managers};
+pub use record::{Manager, Operation, decode_managers, encode_managers};
 pub use set::Set;

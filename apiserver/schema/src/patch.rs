@@ -9,6 +9,7 @@
 mod directives;
 mod go_text;
 mod json;
+mod members;
 mod merge;
 mod order;
 mod strategic;
@@ -42,13 +43,18 @@ pub enum PatchError {
     Broken(String),
 }
 
-/// Converts the result of a strategic merge patch to the form of the schema. The errors are those of upstream's
-/// converter (`cannot restore slice from map`). Returns the unknown fields like [`conform`].
+/// Converts the result of a strategic merge patch to the form of the schema. The errors are those of [`restore_error`]. Returns
+/// the unknown fields like [`conform`].
 pub fn restore(schema: &Schema, tree: &mut Tree) -> Result<Vec<String>, String> {
-    conform(schema, tree).map_err(|error| match error {
+    conform(schema, tree).map_err(restore_error)
+}
+
+/// Returns the message of upstream's converter for the result of a strategic merge patch (`cannot restore slice from map`).
+pub fn restore_error(error: TypeError) -> String {
+    match error {
         TypeError::Mismatch { kinds, go, .. } => not_restored(kinds, &go),
         other => other.to_string(),
-    })
+    }
 }
 
 fn not_restored((from, to): (&str, &str), go: &str) -> String {

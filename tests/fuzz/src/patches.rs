@@ -188,6 +188,7 @@ fn applied(
         time: TIME,
         reset: &Set::default(),
         convert: &convert,
+        is_conformed: true,
     };
     apply::apply(kind.schema, live, config, &request)
 }

@@ -1,15 +1,15 @@
 //! The differences between two trees, as sets of paths.
 //!
-//! Equal parts are skipped before any paths are created, so that the cost depends on the size of the differences.
+//! Equal parts are skipped before any paths are created. Maps that both trees share are equal at once, so that the cost depends
+//! on the size of the differences.
 //!
 //! Upstream: `sigs.k8s.io/structured-merge-diff/v6/typed`.
 
-use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::cmp::Ordering;
 
 use super::element;
 use super::extract::is_leaf;
-use super::set::Set;
+use super::set::{ADDED, Builder, Level, MODIFIED, Marks, REMOVED, Set};
 use super::shape;
 use crate::list_kind::ListKind;
 use crate::node::{List, Schema, Shape};
@@ -31,55 +31,56 @@ impl Comparison {
     pub fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.modified.is_empty() && self.added.is_empty()
     }
-
-    /// Removes the given paths and everything below them.
-    #[must_use]
-    pub fn without(mut self, paths: &Set) -> Self {
-        for set in [&mut self.removed, &mut self.modified, &mut self.added] {
-            set.subtract_recursively(paths);
-        }
-        self
-    }
-
-    /// Like [`Self::without`], for a comparison in another version than that of the request. As in upstream, a write
-    /// to a custom resource itself resets its status only in the version of the request.
-    pub(super) fn without_in_other_version(self, schema: &Schema, subresource: &str, reset: &Set) -> Self {
-        if schema.custom.is_some() && subresource.is_empty() { self } else { self.without(reset) }
-    }
-
-    fn attach(&mut self, element: &str, change: Change) {
-        self.removed.attach(element, change.removed, change.below.removed);
-        self.modified.attach(element, change.modified, change.below.modified);
-        self.added.attach(element, change.added, change.below.added);
-    }
 }
 
 /// Compares two trees with the same schema.
 pub fn compare(schema: &Schema, old: &Tree, new: &Tree) -> Comparison {
-    if old == new { Comparison::default() } else { differ(schema, Some(old), Some(new), None).below }
+    let changes = changes(schema, old, new, Level::NONE);
+    let [removed, modified, added] =
+        [REMOVED, MODIFIED, ADDED].map(|marks| changes.marked_in(&changes, marks));
+    Comparison { removed, modified, added }
 }
 
-/// The change of a path and of the paths below it.
-#[derive(Default)]
-struct Change {
-    removed: bool,
-    modified: bool,
-    added: bool,
-    below: Comparison,
+/// Returns the paths in which two trees differ, each marked with the kind of its change. The values at the paths of `reset` are not
+/// compared.
+pub(super) fn changes(schema: &Schema, old: &Tree, new: &Tree, reset: Level<'_>) -> Set {
+    let mut set = Builder::roomy();
+    differ(&mut set, schema, Some(old), Some(new), None, reset);
+    set.finish()
 }
 
-fn differ(schema: &Schema, old: Option<&Tree>, new: Option<&Tree>, atomic: Option<bool>) -> Change {
-    let mut change = Change { removed: new.is_none(), added: old.is_none(), ..Change::default() };
-    let shown = new.or(old).unwrap_or(&Tree::Null);
-    if let (Shape::Either { object, .. }, Tree::Object(_)) = (&schema.shape, shown) {
-        return differ(object, old, new, None);
+/// Returns the paths that a request resets in another version than its own. As in upstream, a write to a custom resource itself
+/// resets its status only in the version of the request.
+pub(super) fn reset_in_other_version<'a>(schema: &Schema, subresource: &str, reset: &'a Set) -> Level<'a> {
+    if schema.custom.is_some() && subresource.is_empty() { Level::NONE } else { reset.level() }
+}
+
+/// Adds the changes below two different values, and returns the change of their own path.
+fn differ(
+    set: &mut Builder,
+    schema: &Schema,
+    old: Option<&Tree>,
+    new: Option<&Tree>,
+    atomic: Option<bool>,
+    reset: Level<'_>,
+) -> Marks {
+    if let (Shape::Either { object, .. }, Some(Tree::Object(_))) = (&schema.shape, new.or(old)) {
+        return differ(set, object, old, new, None, reset);
     }
     match contents(schema, old, new, atomic) {
-        Contents::Leaf => change.modified = matches!((old, new), (Some(old), Some(new)) if old != new),
-        Contents::Objects(old, new) => change.below = objects(schema, old, new),
-        Contents::Lists(list, old, new) => change.below = lists(list, old, new),
+        Contents::Leaf => return of_leaf(old, new),
+        Contents::Objects(old, new) => objects(set, schema, old, new, reset),
+        Contents::Lists(list, old, new) => lists(set, list, old, new, reset),
     }
-    change
+    of_leaf(old, new) & !MODIFIED
+}
+
+fn of_leaf(old: Option<&Tree>, new: Option<&Tree>) -> Marks {
+    match (old, new) {
+        (None, _) => ADDED,
+        (_, None) => REMOVED,
+        _ => MODIFIED,
+    }
 }
 
 enum Contents<'a> {
@@ -95,7 +96,7 @@ fn contents<'a>(
     new: Option<&'a Tree>,
     atomic: Option<bool>,
 ) -> Contents<'a> {
-    static NOTHING: LazyLock<Object> = LazyLock::new(Object::new);
+    static NOTHING: Object = Object::new();
     let shown = match new {
         None | Some(Tree::Null) => old.or(new),
         some => some,
@@ -104,7 +105,7 @@ fn contents<'a>(
         return Contents::Leaf;
     }
     let object = |tree: Option<&'a Tree>| match tree {
-        None | Some(Tree::Null) => Some(&*NOTHING),
+        None | Some(Tree::Null) => Some(&NOTHING),
         Some(Tree::Object(object)) => Some(object),
         Some(_) => None,
     };
@@ -125,71 +126,70 @@ fn contents<'a>(
     }
 }
 
-fn objects(schema: &Schema, old: &Object, new: &Object) -> Comparison {
-    let mut comparison = Comparison::default();
-    for (key, before) in old {
-        let after = new.get(key);
-        if after != Some(before) {
-            comparison.attach(&element::field(key), member(schema, key, Some(before), after));
+fn objects(set: &mut Builder, schema: &Schema, old: &Object, new: &Object, reset: Level<'_>) {
+    let (mut olds, mut news) = (old.members(), new.members());
+    let (mut before, mut after) = (olds.next(), news.next());
+    loop {
+        let (key, order) = match (before, after) {
+            (None, None) => return,
+            (Some((key, _)), None) => (key, Ordering::Less),
+            (None, Some((key, _))) => (key, Ordering::Greater),
+            (Some((key, _)), Some((other, _))) if key == other => (key, Ordering::Equal),
+            (Some((key, _)), Some((other, _))) if key < other => (key, Ordering::Less),
+            (_, Some((key, _))) => (key, Ordering::Greater),
+        };
+        let old = if order.is_le() { std::mem::replace(&mut before, olds.next()) } else { None };
+        let new = if order.is_ge() { std::mem::replace(&mut after, news.next()) } else { None };
+        let (old, new) = (old.map(|(_, value)| value), new.map(|(_, value)| value));
+        let (first, reset) = (set.open(), reset.field(key));
+        if reset.is_member() || old == new {
+            continue;
         }
+        let is_container = |value: Option<&Tree>| matches!(value, Some(Tree::Object(_) | Tree::Array(_)));
+        let marks = if is_container(old) || is_container(new) {
+            let (child, atomic) = shape::member(schema, key);
+            differ(set, child, old, new, atomic, reset.below)
+        } else {
+            of_leaf(old, new)
+        };
+        set.close_field(first, marks, key);
     }
-    for (key, after) in new {
-        if !old.contains_key(key) {
-            comparison.attach(&element::field(key), member(schema, key, None, Some(after)));
-        }
-    }
-    comparison
 }
 
-fn member(schema: &Schema, key: &str, old: Option<&Tree>, new: Option<&Tree>) -> Change {
-    let (child, atomic) = shape::member(schema, key);
-    differ(child, old, new, atomic)
-}
+/// Items with their elements.
+type Named<'a> = &'a [(&'a str, &'a Tree)];
 
-fn lists(list: &List, old: &[Tree], new: &[Tree]) -> Comparison {
+/// Compares the items by their identity. Items without an identity are left out.
+fn lists(set: &mut Builder, list: &List, old: &[Tree], new: &[Tree], reset: Level<'_>) {
     debug_assert!(list.kind != ListKind::Atomic, "an atomic list is a leaf");
-    let mut comparison = Comparison::default();
-    let (before, after) = (grouped(list, old), grouped(list, new));
-    for (name, olds) in &before {
-        comparison.attach(name, item(list, olds, after.get(name).map_or(&[][..], Vec::as_slice)));
+    let (mut old_text, mut new_text) = (String::new(), String::new());
+    let (mut old, mut new) =
+        (element::named(list, old, &mut old_text), element::named(list, new, &mut new_text));
+    element::sort(&mut old);
+    element::sort(&mut new);
+    let (mut old, mut new) = (&old[..], &new[..]);
+    while let Some(name) = old.first().into_iter().chain(new.first()).map(|(name, _)| *name).min() {
+        let count = |items: Named<'_>| items.iter().take_while(|(other, _)| *other == name).count();
+        let (before, after);
+        (before, old) = old.split_at(count(old));
+        (after, new) = new.split_at(count(new));
+        let (first, reset) = (set.open(), reset.get(name));
+        if !reset.is_member() && before != after {
+            let marks = item(set, list, before, after, reset.below);
+            set.close(first, marks, name);
+        }
     }
-    for (name, news) in after.iter().filter(|(name, _)| !before.contains_key(*name)) {
-        comparison.attach(name, item(list, &[], news));
-    }
-    comparison
 }
 
-/// Groups items by their identity. Items without an identity are left out.
-fn grouped<'a>(list: &List, items: &'a [Tree]) -> BTreeMap<Box<str>, Vec<&'a Tree>> {
-    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for tree in items {
-        if let Some(name) = element::item(list, tree) {
-            groups.entry(name).or_default().push(tree);
-        }
-    }
-    groups
-}
-
-/// Compares the items with one identity. If there are several of them, they are compared as a whole.
-fn item(list: &List, old: &[&Tree], new: &[&Tree]) -> Change {
-    match (old, new) {
-        ([] | [_], [] | [_]) => {
-            let (old, new) = (old.first().copied(), new.first().copied());
-            if old == new { Change::default() } else { differ(&list.item, old, new, None) }
-        }
-        ([_, _, ..], [_, _, ..]) => Change { modified: old != new, ..Change::default() },
-        ([_, _, ..], _) => {
-            let mut change =
-                new.first().map_or_else(Change::default, |new| differ(&list.item, None, Some(new), None));
-            change.removed = true;
-            change
-        }
-        (_, _) => {
-            let mut change =
-                old.first().map_or_else(Change::default, |old| differ(&list.item, Some(old), None, None));
-            change.added = true;
-            change
-        }
+/// Compares the items with one identity, which differ. If there are several of them, they are compared as a whole.
+fn item(set: &mut Builder, list: &List, old: Named<'_>, new: Named<'_>, reset: Level<'_>) -> Marks {
+    let mut single = |old, new| differ(set, &list.item, old, new, None, reset);
+    let (before, after) = (old.first().map(|(_, item)| *item), new.first().map(|(_, item)| *item));
+    match (old.len() > 1, new.len() > 1) {
+        (false, false) => single(before, after),
+        (true, true) => MODIFIED,
+        (true, false) => REMOVED | after.map_or(0, |_| single(None, after)),
+        (false, true) => ADDED | before.map_or(0, |_| single(before, None)),
     }
 }
 

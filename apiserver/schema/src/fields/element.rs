@@ -5,48 +5,152 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use smallvec::SmallVec;
+
 use crate::list_kind::ListKind;
 use crate::node::{Field, List, Shape};
 use crate::{Object, Tree, decode};
+
+/// Room for the element of a usual item.
+const ITEM_BYTES: usize = 48;
 
 /// A key in `fieldsV1` that is not a path element.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a path element: {0:?}")]
 pub struct FieldsError(pub String);
 
-/// Returns the element for a field of a struct or a key of a map.
-pub(super) fn field(name: &str) -> Box<str> {
-    ["f:", name].concat().into()
-}
-
 /// Returns the element for an item of a list that is not atomic. Returns `None` if the item has no identity: an item of
 /// a keyed list without any of the keys, or an item of a set that is not a scalar.
-pub(super) fn item(list: &List, item: &Tree) -> Option<Box<str>> {
-    match &list.kind {
-        ListKind::Atomic => None,
-        ListKind::Set if matches!(item, Tree::Null | Tree::Array(_) | Tree::Object(_)) => None,
-        ListKind::Set => Some(format!("v:{}", json(item)).into()),
-        ListKind::Map(keys) => keyed(list, keys, item.as_object()?),
+pub(super) fn item(list: &List, item: &Tree) -> Option<String> {
+    let mut element = String::with_capacity(ITEM_BYTES);
+    write_item(list, item, &mut element);
+    (!element.is_empty()).then_some(element)
+}
+
+/// Returns the items that have an identity, with their elements, which are kept in `text`.
+pub(super) fn named<'t, 'a>(
+    list: &List,
+    items: &'a [Tree],
+    text: &'t mut String,
+) -> Vec<(&'t str, &'a Tree)> {
+    text.reserve(items.len() * ITEM_BYTES);
+    let mut places = Vec::with_capacity(items.len());
+    for item in items {
+        let start = text.len();
+        write_item(list, item, text);
+        if text.len() > start {
+            places.push((start..text.len(), item));
+        }
+    }
+    let text = text.as_str();
+    places.into_iter().map(|(place, item)| (&text[place], item)).collect()
+}
+
+/// Sorts the result of [`named`] in the order of a set. Items with the same identity keep their order.
+pub(super) fn sort(items: &mut [(&str, &Tree)]) {
+    items.sort_by(|a, b| a.0.cmp(b.0));
+}
+
+/// Appends the element of an item, if it has an identity.
+fn write_item(list: &List, item: &Tree, out: &mut String) {
+    match (&list.kind, item) {
+        (ListKind::Set, Tree::Bool(_) | Tree::Number(_) | Tree::String(_)) => {
+            out.push_str("v:");
+            write_value(item, out);
+        }
+        (ListKind::Map(keys), Tree::Object(item)) => write_keyed(list, keys, item, out),
+        _ => {}
     }
 }
 
 /// Missing keys get their default value. Keys without a default are left out, which results in a different identity.
-fn keyed(list: &List, keys: &[Box<str>], item: &Object) -> Option<Box<str>> {
-    let form = list.item.as_struct();
-    let default = |key: &str| form.and_then(|form| form.field(key)).and_then(published_default);
-    let mut pairs: Vec<(&str, Cow<'_, Tree>)> = keys
-        .iter()
-        .filter_map(|key| Some((&**key, item.get(key).map(Cow::Borrowed).or_else(|| default(key))?)))
-        .collect();
-    pairs.sort_unstable_by_key(|(key, _)| *key);
-    if pairs.is_empty() {
-        return None;
+fn write_keyed(list: &List, keys: &[Box<str>], item: &Object, out: &mut String) {
+    let default = |key: &str| list.item.as_struct()?.field(key).and_then(published_default);
+    let mut keys: SmallVec<[&str; 4]> = keys.iter().map(|key| &**key).collect();
+    keys.sort_unstable();
+    let start = out.len();
+    for key in keys {
+        let Some(value) = item.get(key).map(Cow::Borrowed).or_else(|| default(key)) else { continue };
+        out.push_str(if out.len() == start { "k:{" } else { "," });
+        write_text(key, out);
+        out.push(':');
+        write_value(&value, out);
     }
-    let pairs: Vec<String> = pairs
-        .into_iter()
-        .map(|(key, value)| format!("{}:{}", json(&Tree::from(key)), json(&value)))
-        .collect();
-    Some(format!("k:{{{}}}", pairs.join(",")).into())
+    if out.len() > start {
+        out.push('}');
+    }
+}
+
+/// Appends what [`json`] returns.
+fn write_value(value: &Tree, out: &mut String) {
+    fn write_digits(number: u64, out: &mut String) {
+        if number > 9 {
+            write_digits(number / 10, out);
+        }
+        out.push(char::from(b'0' + (number % 10) as u8));
+    }
+    match (value, value.as_u64()) {
+        (Tree::String(text), _) => write_text(text, out),
+        (_, Some(number)) => write_digits(number, out),
+        _ => out.push_str(&json(value)),
+    }
+}
+
+fn write_text(text: &str, out: &mut String) {
+    if text.bytes().all(is_plain) {
+        out.push('"');
+        out.push_str(text);
+        out.push('"');
+    } else {
+        out.push_str(&json(&text.into()));
+    }
+}
+
+/// Returns whether a byte of a string is an ASCII character that Go does not escape.
+#[inline]
+fn is_plain(byte: u8) -> bool {
+    const PLAIN: [bool; 256] = {
+        let (mut table, mut byte) = ([false; 256], b' ');
+        while byte <= b'~' {
+            table[byte as usize] = !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&');
+            byte += 1;
+        }
+        table
+    };
+    PLAIN[usize::from(byte)]
+}
+
+/// Returns whether an element names an item by plain strings and small whole numbers only, and is in canonical form.
+pub(super) fn is_plain_item(element: &str) -> bool {
+    /// Splits off the content of a plain string.
+    fn string(text: &[u8]) -> Option<(&[u8], &[u8])> {
+        let text = text.strip_prefix(b"\"")?;
+        let (content, rest) = text.split_at(text.iter().position(|byte| !is_plain(*byte))?);
+        Some((content, rest.strip_prefix(b"\"")?))
+    }
+    fn after_value(text: &[u8]) -> Option<&[u8]> {
+        match text.iter().take_while(|byte| byte.is_ascii_digit()).count() {
+            0 => string(text).map(|(_, rest)| rest),
+            digits => (digits == 1 || (digits < 16 && text[0] != b'0')).then(|| &text[digits..]),
+        }
+    }
+    fn after_pairs(mut text: &[u8]) -> Option<&[u8]> {
+        let mut previous = None;
+        loop {
+            let (key, rest) = string(text).filter(|(key, _)| previous < Some(*key))?;
+            previous = Some(key);
+            match after_value(rest.strip_prefix(b":")?)? {
+                [b',', rest @ ..] => text = rest,
+                rest => return rest.strip_prefix(b"}"),
+            }
+        }
+    }
+    let rest = match element.as_bytes() {
+        [b'v', b':', value @ ..] => after_value(value),
+        [b'k', b':', b'{', pairs @ ..] => after_pairs(pairs),
+        _ => None,
+    };
+    rest.is_some_and(<[u8]>::is_empty)
 }
 
 /// Returns the default in the published schema: a static default, or Go's zero value for a scalar that is always
@@ -122,12 +226,14 @@ pub(super) fn json(tree: &Tree) -> String {
 
 /// Converts an element sent by a client to its canonical form. `None` for an element of an unknown type, which a later
 /// version of Kubernetes may define.
-pub(super) fn canonical(text: &str) -> Result<Option<Box<str>>, FieldsError> {
+pub(super) fn canonical(text: &str) -> Result<Option<Cow<'_, str>>, FieldsError> {
+    if text.starts_with("f:") || is_plain_item(text) {
+        return Ok(Some(text.into()));
+    }
     let refused = || FieldsError(text.to_owned());
     let (kind, rest) = text.split_once(':').filter(|(kind, _)| kind.len() == 1).ok_or_else(refused)?;
     let read = || decode::json(rest.as_bytes()).map(|(tree, _)| tree).map_err(|_| refused());
     Ok(match kind {
-        "f" => Some(text.into()),
         "i" => Some(format!("i:{}", rest.parse::<i64>().map_err(|_| refused())?).into()),
         "v" => Some(format!("v:{}", json(&read()?)).into()),
         "k" => Some(format!("k:{}", json(&read().ok().filter(Tree::is_object).ok_or_else(refused)?)).into()),

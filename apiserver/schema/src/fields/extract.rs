@@ -2,57 +2,62 @@
 //!
 //! Upstream: `sigs.k8s.io/structured-merge-diff/v6/typed`.
 
-use std::collections::HashMap;
-
 use super::element;
-use super::set::Set;
-use crate::Tree;
+use super::set::{Builder, Level, MEMBER, Set};
 use crate::list_kind::ListKind;
-use crate::node::{List, Schema, Shape, Struct};
+use crate::node::{List, Schema, Shape};
+use crate::{Object, Tree};
 
 /// Returns the paths that `tree` sets: leaves, items of lists with identities, empty structs and keys of maps.
 pub fn of(schema: &Schema, tree: &Tree) -> Set {
-    below(schema, tree, None)
+    outside(schema, tree, &Set::default())
 }
 
-/// Returns the paths below a value. They are empty for atomic values and scalars, whose own path the caller adds.
-fn below(schema: &Schema, tree: &Tree, atomic: Option<bool>) -> Set {
+/// Like [`of`], without the paths of `reset` and those below them.
+pub(super) fn outside(schema: &Schema, tree: &Tree, reset: &Set) -> Set {
+    let mut set = Builder::roomy();
+    below(&mut set, schema, tree, None, reset.level());
+    set.finish()
+}
+
+/// Adds the paths below a value. There are none for atomic values and scalars, whose own path the caller adds.
+fn below(set: &mut Builder, schema: &Schema, tree: &Tree, atomic: Option<bool>, reset: Level<'_>) {
     match (&schema.shape, tree) {
         (Shape::Struct(inner), Tree::Object(object)) if !atomic.unwrap_or(inner.atomic) => {
-            let mut set = Set::default();
             for (key, value) in object {
-                struct_field(inner, key, value, &mut set);
+                let (first, reset) = (set.open(), reset.field(key));
+                if reset.is_member() {
+                    continue;
+                }
+                let is_own = inner.field(key).is_none_or(|field| {
+                    let child = &*field.child;
+                    is_leaf(child, value, field.atomic) || {
+                        below(set, child, value, field.atomic, reset.below);
+                        value.is_null() || value.as_object().is_some_and(Object::is_empty)
+                    }
+                });
+                set.close_field(first, if is_own { MEMBER } else { 0 }, key);
             }
-            set
         }
-        (Shape::Map(map), Tree::Object(object)) if !map.atomic => {
-            let mut set = Set::default();
-            for (key, value) in object {
-                set.attach(&element::field(key), true, below(&map.value, value, None));
-            }
-            set
+        (Shape::Map(map), Tree::Object(object)) if !map.atomic => keys(set, &map.value, object, reset),
+        (Shape::Any, Tree::Object(object)) => keys(set, schema, object, reset),
+        (Shape::Either { object, .. }, Tree::Object(_)) => below(set, object, tree, None, reset),
+        (Shape::List(list), Tree::Array(items)) if list.kind != ListKind::Atomic => {
+            list_items(set, list, items, reset);
         }
-        (Shape::Any, Tree::Object(object)) => {
-            let mut set = Set::default();
-            for (key, value) in object {
-                set.attach(&element::field(key), true, below(schema, value, None));
-            }
-            set
-        }
-        (Shape::Either { object, .. }, Tree::Object(_)) => below(object, tree, None),
-        (Shape::List(list), Tree::Array(items)) if list.kind != ListKind::Atomic => list_items(list, items),
-        _ => Set::default(),
+        _ => {}
     }
 }
 
-fn struct_field(inner: &Struct, key: &str, value: &Tree, set: &mut Set) {
-    let Some(field) = inner.field(key) else {
-        set.attach(&element::field(key), true, Set::default());
-        return;
-    };
-    let empty = value.is_null() || value.as_object().is_some_and(json_tree::Map::is_empty);
-    let own = empty || is_leaf(&field.child, value, field.atomic);
-    set.attach(&element::field(key), own, below(&field.child, value, field.atomic));
+/// Adds the keys of a map whose values have this schema.
+fn keys(set: &mut Builder, schema: &Schema, object: &Object, reset: Level<'_>) {
+    for (key, value) in object {
+        let (first, reset) = (set.open(), reset.field(key));
+        if !reset.is_member() {
+            below(set, schema, value, None, reset.below);
+            set.close_field(first, MEMBER, key);
+        }
+    }
 }
 
 /// Returns whether a value is owned as a whole.
@@ -68,19 +73,21 @@ pub(super) fn is_leaf(schema: &Schema, tree: &Tree, atomic: Option<bool>) -> boo
 }
 
 /// Adds the items of a list. For items that occur twice, the paths below them are left out.
-fn list_items(list: &List, items: &[Tree]) -> Set {
-    let mut set = Set::default();
-    let elements: Vec<Option<Box<str>>> = items.iter().map(|item| element::item(list, item)).collect();
-    let mut twice: HashMap<&str, bool> = HashMap::with_capacity(items.len());
-    for name in elements.iter().flatten() {
-        twice.entry(name).and_modify(|twice| *twice = true).or_default();
+fn list_items(set: &mut Builder, list: &List, items: &[Tree], reset: Level<'_>) {
+    let mut text = String::new();
+    let mut items = element::named(list, items, &mut text);
+    element::sort(&mut items);
+    for same in items.chunk_by(|a, b| a.0 == b.0) {
+        let (name, item) = same[0];
+        let (first, reset) = (set.open(), reset.get(name));
+        if reset.is_member() {
+            continue;
+        }
+        if same.len() == 1 {
+            below(set, &list.item, item, None, reset.below);
+        }
+        set.close(first, MEMBER, name);
     }
-    for (item, name) in items.iter().zip(&elements) {
-        let Some(name) = name else { continue };
-        let inner = if twice[&**name] { Set::default() } else { below(&list.item, item, None) };
-        set.attach(name, true, inner);
-    }
-    set
 }
 
 #[cfg(test)]

@@ -4,12 +4,14 @@
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/util/managedfields/internal`.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use super::compare::{Comparison, compare};
-use super::set::Set;
+use json_tree::Key;
+
+use super::compare::{changes, reset_in_other_version};
+use super::record::{self, Head, Operation, Record};
+use super::set::{GAINED, Set};
 use crate::decode;
 use crate::node::Schema;
 use crate::{Object, Tree};
@@ -18,45 +20,6 @@ use crate::{Object, Tree};
 const UPDATE_MANAGERS_MAX: usize = 10;
 /// The name of the manager that the oldest ones are merged into.
 const ANCIENT: &str = "ancient-changes";
-
-/// The kind of write with which a manager became an owner.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Operation {
-    /// Server-side apply.
-    Apply,
-    /// Any other write.
-    Update,
-}
-
-/// An entry of `managedFields`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Manager {
-    /// The name of the manager.
-    pub name: String,
-    /// The kind of write.
-    pub operation: Operation,
-    /// The `group/version` of the paths.
-    pub api_version: String,
-    /// The subresource that was written, or empty.
-    pub subresource: String,
-    /// The time of the last change in RFC 3339 with whole seconds, or `None` if it is unknown.
-    pub time: Option<String>,
-    /// The fields that the manager owns.
-    pub fields: Set,
-}
-
-impl Manager {
-    /// Returns whether two entries belong to the same manager. For server-side apply, the API version makes no
-    /// difference.
-    pub fn is_same(&self, other: &Self) -> bool {
-        self.identity() == other.identity()
-    }
-
-    fn identity(&self) -> (Operation, &str, &str, &str) {
-        let version = if self.operation == Operation::Apply { "" } else { &self.api_version };
-        (self.operation, &self.name, &self.subresource, version)
-    }
-}
 
 /// A plain write.
 #[derive(Debug, Clone, Copy)]
@@ -96,129 +59,66 @@ pub struct Version<'a> {
 /// one empty entry, the managers of the object are no longer tracked.
 pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, write: &Write<'_>) {
     let given = take_managers(new);
-    let live = old.and_then(|old| old.pointer("/metadata/managedFields"));
+    let live = old.and_then(|old| old.get("metadata")?.get("managedFields"));
     let untouched = given.is_none() || !write.subresource.is_empty() || given.as_ref() == live;
-    let mut records = if untouched { stored(live) } else { given_or_stored(given.as_ref(), live) };
+    let mut records = if untouched { record::stored(live) } else { given_or_stored(given.as_ref(), live) };
     if records.is_empty() && old.is_some() {
         return;
     }
 
-    let nothing;
-    let before = match old {
-        Some(old) => old,
-        None => {
-            nothing = decode::zero(schema);
-            &nothing
-        }
+    let changes = match old {
+        Some(old) => changes(schema, old, new, write.reset.level()),
+        None => changes(schema, &decode::zero(schema), new, write.reset.level()),
     };
-    let comparison = compare(schema, before, new).without(write.reset);
     // Only the schemas of custom resources change under their objects.
-    let is_custom = schema.custom.is_some();
-    if is_custom {
+    if schema.custom.is_some() {
         reconcile(&mut records, schema, write);
-    } else if untouched && comparison.is_empty() {
+    } else if untouched && changes.is_empty() {
         if let Some(live) = live {
             put_managers(new, live.clone());
         }
         return;
     }
-    take_from_all(&mut records, &comparison, write);
-    give_to_writer(&mut records, comparison, write);
+    let writer = Head {
+        name: if write.manager.is_empty() { "unknown" } else { write.manager },
+        operation: Operation::Update,
+        api_version: write.api_version,
+        subresource: write.subresource,
+        time: Some(write.time),
+    };
+    let writer = changes.exceeds(GAINED, never_owned()).then_some(writer);
+    take_from_others(&mut records, &changes, writer, write);
+    if let Some(writer) = writer {
+        give_to_writer(&mut records, &changes, writer);
+    }
     cap(&mut records);
-    let encoded = encode(records);
-    if !encoded.is_null() {
-        put_managers(new, encoded);
-    }
-}
-
-/// An entry during a write. Most entries do not change, and their fields are never parsed.
-struct Record {
-    /// The manager. Its fields are set when they are first needed.
-    manager: Manager,
-    /// The stored fields until they are parsed.
-    stored: Option<Tree>,
-}
-
-impl Record {
-    fn is_empty(&self) -> bool {
-        match &self.stored {
-            Some(tree) => tree.as_object().is_none_or(Object::is_empty),
-            None => self.manager.fields.is_empty(),
-        }
-    }
-
-    fn fields(&mut self) -> &mut Set {
-        if let Some(tree) = self.stored.take() {
-            // The stored fields were encoded by this module and are valid.
-            self.manager.fields = Set::from_tree(&tree).unwrap_or_default();
-        }
-        &mut self.manager.fields
-    }
-
-    fn take(&mut self, gone: &Set) {
-        if self.stored.as_ref().is_none_or(|tree| gone.meets(tree)) {
-            self.fields().subtract(gone);
-        }
-    }
-
-    fn add(&mut self, fields: Set) {
-        self.fields().add(fields);
-    }
-}
-
-impl From<Manager> for Record {
-    fn from(manager: Manager) -> Self {
-        Self { manager, stored: None }
-    }
-}
-
-/// Returns the entries of a stored object.
-fn stored(tree: Option<&Tree>) -> Vec<Record> {
-    let mut records: Vec<Record> = Vec::new();
-    for (index, entry) in tree.and_then(Tree::as_array).into_iter().flatten().enumerate() {
-        let Ok((manager, fields)) = decode_head(entry, index) else { return Vec::new() };
-        records.push(Record { manager, stored: fields.cloned() });
-    }
-    distinct(records, |record| &record.manager)
-}
-
-/// Keeps the last entry of each manager.
-fn distinct<T>(mut entries: Vec<T>, manager: impl Fn(&T) -> &Manager) -> Vec<T> {
-    if entries.len() < 2 {
-        return entries;
-    }
-    let mut is_last = vec![true; entries.len()];
-    let mut places = BTreeMap::new();
-    for (at, entry) in entries.iter().enumerate() {
-        if let Some(earlier) = places.insert(manager(entry).identity(), at) {
-            is_last[earlier] = false;
-        }
-    }
-    let mut is_last = is_last.into_iter();
-    entries.retain(|_| is_last.next() == Some(true));
-    entries
+    put_managers_if_any(new, record::encode(records));
 }
 
 pub(super) fn take_managers(object: &mut Tree) -> Option<Tree> {
     object.get_mut("metadata")?.as_object_mut()?.remove("managedFields")
 }
 
-pub(super) fn put_managers(object: &mut Tree, managers: Tree) {
-    let Some(object) = object.as_object_mut() else { return };
-    let metadata = object.entry("metadata").or_insert_with(|| Tree::Object(Object::new()));
-    if let Some(metadata) = metadata.as_object_mut() {
-        metadata.insert("managedFields".to_owned(), managers);
+pub(super) fn put_managers_if_any(object: &mut Tree, managers: Tree) {
+    if !managers.is_null() {
+        put_managers(object, managers);
     }
 }
 
-/// Parses the entries. Invalid data is treated as no entries.
-fn decoded(tree: Option<&Tree>) -> Vec<Manager> {
-    tree.and_then(|tree| decode_managers(tree).ok()).unwrap_or_default()
+fn put_managers(object: &mut Tree, managers: Tree) {
+    static KEYS: LazyLock<[Key; 2]> = LazyLock::new(|| ["metadata", "managedFields"].map(Key::from));
+    let Some(object) = object.as_object_mut() else { return };
+    if !object.contains_key("metadata") {
+        object.put(KEYS[0].clone(), Tree::Object(Object::new()));
+    }
+    if let Some(Tree::Object(metadata)) = object.get_mut("metadata") {
+        metadata.put(KEYS[1].clone(), managers);
+    }
 }
 
 /// Returns the entries sent by the client, so that clients can edit them. If there are none or they are invalid,
 /// returns the stored ones, so that clients that do not support managers do not delete them.
-fn given_or_stored(given: Option<&Tree>, live: Option<&Tree>) -> Vec<Record> {
+fn given_or_stored<'a>(given: Option<&'a Tree>, live: Option<&'a Tree>) -> Vec<Record<'a>> {
     let items = given.and_then(Tree::as_array);
     let reset = items.is_some_and(|items| {
         items.is_empty() || (items.len() == 1 && items[0].as_object().is_some_and(Object::is_empty))
@@ -226,75 +126,57 @@ fn given_or_stored(given: Option<&Tree>, live: Option<&Tree>) -> Vec<Record> {
     if reset {
         return Vec::new();
     }
-    let given = decoded(given);
-    if given.is_empty() { stored(live) } else { given.into_iter().map(Record::from).collect() }
+    let given = given.and_then(|given| record::decode(given).ok()).unwrap_or_default();
+    if given.is_empty() { record::stored(live) } else { given }
 }
 
-/// Gives the owner of a part of a value the complete value if its schema has become atomic.
-fn reconcile(records: &mut [Record], schema: &Schema, write: &Write<'_>) {
+fn reconcile(records: &mut [Record<'_>], schema: &Schema, write: &Write<'_>) {
     for record in records {
-        let version = &record.manager.api_version;
-        let other = write.others.iter().find(|other| other.api_version == version);
-        let schema =
-            if version == write.api_version { Some(schema) } else { other.map(|other| other.schema) };
-        if let Some(schema) = schema {
-            let fields = record.fields();
-            *fields = fields.reconciled(schema);
+        let version = record.head().api_version;
+        if version == write.api_version {
+            record.reconcile(schema);
+        } else if let Some(other) = write.others.iter().find(|other| other.api_version == version) {
+            record.reconcile(other.schema);
         }
     }
 }
 
-fn take_from_all(records: &mut Vec<Record>, comparison: &Comparison, write: &Write<'_>) {
-    let mut versions: Vec<(&str, Cow<'_, Comparison>)> = vec![(write.api_version, Cow::Borrowed(comparison))];
+/// Removes the changed paths from all managers but `writer`.
+fn take_from_others(
+    records: &mut Vec<Record<'_>>,
+    changed: &Set,
+    writer: Option<Head<'_>>,
+    write: &Write<'_>,
+) {
+    let mut versions: Vec<Option<Set>> = vec![None; write.others.len()];
     records.retain_mut(|record| {
-        let version = &record.manager.api_version;
-        let at = match versions.iter().position(|(known, _)| known == version) {
-            Some(at) => at,
-            None => match write.others.iter().find(|other| other.api_version == version) {
-                Some(other) => {
-                    let comparison = compare(other.schema, other.old, other.new);
-                    let comparison =
-                        comparison.without_in_other_version(other.schema, write.subresource, write.reset);
-                    versions.push((other.api_version, Cow::Owned(comparison)));
-                    versions.len() - 1
-                }
-                // A manager for a version that no longer exists loses its fields.
-                None => return false,
-            },
-        };
-        let changed = &versions[at].1;
-        for gone in [&changed.modified, &changed.added, &changed.removed] {
-            record.take(gone);
+        let head = record.head();
+        if writer.is_some_and(|writer| writer.is_same(&head)) {
+            return true;
+        }
+        if head.api_version == write.api_version {
+            record.lose(changed);
+        } else if let Some(at) = write.others.iter().position(|other| other.api_version == head.api_version) {
+            let Version { schema, old, new, .. } = write.others[at];
+            let reset = reset_in_other_version(schema, write.subresource, write.reset);
+            record.lose(versions[at].get_or_insert_with(|| changes(schema, old, new, reset)));
+        } else {
+            // A manager for a version that no longer exists loses its fields.
+            return false;
         }
         !record.is_empty()
     });
 }
 
-fn give_to_writer(records: &mut Vec<Record>, comparison: Comparison, write: &Write<'_>) {
-    let mut fields = comparison.modified;
-    fields.add(comparison.added);
-    fields.subtract(never_owned());
-    if fields.is_empty() {
-        return;
-    }
-    let mut entry = Manager {
-        name: if write.manager.is_empty() { "unknown".to_owned() } else { write.manager.to_owned() },
-        operation: Operation::Update,
-        api_version: write.api_version.to_owned(),
-        subresource: write.subresource.to_owned(),
-        time: Some(write.time.to_owned()),
-        fields: Set::default(),
-    };
-    match records.iter_mut().find(|record| record.manager.is_same(&entry)) {
-        Some(record) => {
-            record.add(fields);
-            record.manager.time = entry.time;
-        }
-        None => {
-            entry.fields = fields;
-            records.push(entry.into());
-        }
-    }
+fn give_to_writer<'a>(records: &mut Vec<Record<'a>>, changes: &Set, writer: Head<'a>) {
+    let at = records.iter().position(|record| record.head().is_same(&writer)).unwrap_or_else(|| {
+        records.push(Record::new(writer, Set::default()));
+        records.len() - 1
+    });
+    let record = &mut records[at];
+    let text = record.fields().text_after(changes, never_owned());
+    record.set_text(text);
+    record.set_head(writer);
 }
 
 /// Returns the fields without an owner, which identify the object or are set by the server.
@@ -322,135 +204,44 @@ const NEVER_OWNED: &[&[&str]] = &[
 ///
 /// The oldest manager of a version remains unchanged until a second one is merged with it. It then becomes the entry
 /// for merged managers of this version, unless there is one from an earlier merge.
-fn cap(records: &mut Vec<Record>) {
-    let is_update = |record: &Record| record.manager.operation == Operation::Update;
-    let count = records.iter().filter(|record| is_update(record)).count();
-    let Some(mut excess) = count.checked_sub(UPDATE_MANAGERS_MAX).filter(|excess| *excess > 0) else {
+fn cap(records: &mut Vec<Record<'_>>) {
+    let count = records.iter().filter(|record| record.head().operation == Operation::Update).count();
+    if count <= UPDATE_MANAGERS_MAX {
         return;
-    };
-    let (mut updates, rest): (Vec<Record>, Vec<Record>) =
-        std::mem::take(records).into_iter().partition(is_update);
-    updates.sort_by(|a, b| age(&a.manager).cmp(&age(&b.manager)));
+    }
+    record::sort(records);
+    let updates = records.len() - count..records.len();
     // By version: the place of the entry for merged managers, and that of the oldest manager.
     let (mut buckets, mut oldest) = (BTreeMap::new(), BTreeMap::new());
-    for (index, record) in updates.iter().enumerate().filter(|(_, record)| is_bucket(&record.manager)) {
-        buckets.entry(record.manager.api_version.clone()).or_insert(index);
+    for index in updates.clone().filter(|index| is_bucket(records[*index].head())) {
+        buckets.entry(records[index].head().api_version).or_insert(index);
     }
-    let mut stays = vec![true; updates.len()];
-    for index in 0..updates.len() {
-        let version = &updates[index].manager.api_version;
-        let first = *oldest.entry(version.clone()).or_insert(index);
-        let bucket = buckets.get(version).copied().unwrap_or(first);
+    let mut merged: BTreeMap<usize, Vec<Set>> = BTreeMap::new();
+    let mut excess = count - UPDATE_MANAGERS_MAX;
+    for index in updates {
+        let head = records[index].head();
+        let first = *oldest.entry(head.api_version).or_insert(index);
+        let bucket = buckets.get(head.api_version).copied().unwrap_or(first);
         if index == first || index == bucket {
             continue;
         }
-        stays[index] = false;
-        let (fields, time) = (std::mem::take(updates[index].fields()), updates[index].manager.time.take());
-        let bucket = &mut updates[bucket];
-        bucket.manager.name = ANCIENT.to_owned();
-        bucket.manager.subresource.clear();
-        bucket.add(fields);
-        bucket.manager.time = time;
+        // An entry without fields is not encoded.
+        let emptied = std::mem::replace(&mut records[index], Record::new(head, Set::default()));
+        merged.entry(bucket).or_default().push(emptied.into_fields());
+        records[bucket].set_head(Head { name: ANCIENT, subresource: "", ..head });
         excess -= 1;
         if excess == 0 {
             break;
         }
     }
-    *records = rest;
-    records.extend(updates.into_iter().zip(stays).filter_map(|(record, stays)| stays.then_some(record)));
-}
-
-fn age(manager: &Manager) -> (&Option<String>, &str, &str, &str) {
-    (&manager.time, &manager.name, &manager.api_version, &manager.subresource)
-}
-
-fn is_bucket(manager: &Manager) -> bool {
-    manager.name == ANCIENT && manager.subresource.is_empty()
-}
-
-/// Parses `managedFields`. The error is upstream's message.
-pub fn decode_managers(tree: &Tree) -> Result<Vec<Manager>, String> {
-    let entries = tree.as_array().into_iter().flatten().enumerate();
-    let managers = entries.map(|(index, entry)| decode_manager(entry, index)).collect::<Result<_, _>>()?;
-    Ok(distinct(managers, |manager| manager))
-}
-
-fn decode_manager(entry: &Tree, index: usize) -> Result<Manager, String> {
-    let (mut manager, fields) = decode_head(entry, index)?;
-    if let Some(fields) = fields {
-        manager.fields = Set::from_tree(fields).map_err(|error| format!("error decoding set: {error}"))?;
+    for (bucket, sets) in merged {
+        let fields = records[bucket].fields().union(&Set::union_of(sets));
+        records[bucket].set_fields(fields);
     }
-    Ok(manager)
 }
 
-/// Parses an entry without its fields, which are returned unparsed.
-fn decode_head(entry: &Tree, index: usize) -> Result<(Manager, Option<&Tree>), String> {
-    let text = |name: &str| entry.get(name).and_then(Tree::as_str).unwrap_or("").to_owned();
-    let operation = match text("operation").as_str() {
-        "Apply" => Operation::Apply,
-        "Update" => Operation::Update,
-        _ => return Err("operation must be `Apply` or `Update`".to_owned()),
-    };
-    let api_version = text("apiVersion");
-    if api_version.is_empty() {
-        return Err("apiVersion must not be empty".to_owned());
-    }
-    match text("fieldsType").as_str() {
-        "FieldsV1" => {}
-        "" => return Err(format!("missing fieldsType in managed fields entry {index}")),
-        other => {
-            return Err(format!(
-                "invalid fieldsType {} in managed fields entry {index}",
-                crate::go::quote(other)
-            ));
-        }
-    }
-    let fields = entry.get("fieldsV1").filter(|fields| !fields.is_null());
-    let time = entry.get("time").and_then(Tree::as_str).map(str::to_owned);
-    let manager = Manager {
-        name: text("manager"),
-        operation,
-        api_version,
-        subresource: text("subresource"),
-        time,
-        fields: Set::default(),
-    };
-    Ok((manager, fields))
-}
-
-/// Encodes `managedFields` in upstream's order. Returns `null` if there are no managers.
-pub fn encode_managers(managers: Vec<Manager>) -> Tree {
-    encode(managers.into_iter().map(Record::from).collect())
-}
-
-fn encode(mut records: Vec<Record>) -> Tree {
-    records.retain(|record| !record.is_empty());
-    if records.is_empty() {
-        return Tree::Null;
-    }
-    records.sort_by(|a, b| {
-        let (a, b) = (&a.manager, &b.manager);
-        a.operation.cmp(&b.operation).then_with(|| age(a).cmp(&age(b)))
-    });
-    Tree::Array(records.into_iter().map(encode_record).collect())
-}
-
-fn encode_record(record: Record) -> Tree {
-    let Record { manager, stored } = record;
-    let mut entry = Object::new();
-    let mut text = |name: &str, value: String| {
-        if !value.is_empty() {
-            entry.insert(name.to_owned(), Tree::String(value));
-        }
-    };
-    text("apiVersion", manager.api_version);
-    text("fieldsType", "FieldsV1".to_owned());
-    text("manager", manager.name);
-    text("operation", if manager.operation == Operation::Apply { "Apply" } else { "Update" }.to_owned());
-    text("subresource", manager.subresource);
-    text("time", manager.time.unwrap_or_default());
-    entry.insert("fieldsV1".to_owned(), stored.unwrap_or_else(|| manager.fields.to_tree()));
-    Tree::Object(entry)
+fn is_bucket(head: Head<'_>) -> bool {
+    head.name == ANCIENT && head.subresource.is_empty()
 }
 
 #[cfg(test)]

@@ -1,291 +1,283 @@
-//! Sets of field paths, stored as a tree of path elements.
+//! Sets of field paths, stored as a tree of path elements in flat arrays.
+//!
+//! A set is built once, from its leaves to its root, and never changes. An operation builds a new set in the time that it takes to
+//! read its first operand, and only searches the second one, so that many small sets can each meet one large set.
 
-use std::collections::{BTreeMap, btree_map};
+mod encoding;
 
-use super::element::{self, FieldsError, Rank};
+use std::cmp::Ordering;
+
+use super::element::{self, Rank};
 use super::shape;
-use crate::node::{Schema, Struct};
-use crate::{Object, Tree, budget};
+use crate::budget;
+use crate::node::Schema;
+
+/// Why a path is in a set, or 0 if only longer paths are. Only the result of a comparison has other marks than [`MEMBER`].
+pub(super) type Marks = u8;
+/// The path is in the set.
+pub(super) const MEMBER: Marks = 1;
+/// The path is only in the new tree.
+pub(super) const ADDED: Marks = MEMBER;
+/// The path is a leaf with different values in both trees.
+pub(super) const MODIFIED: Marks = 2;
+/// The path is only in the old tree.
+pub(super) const REMOVED: Marks = 4;
+/// The marks of the paths that a writer becomes the owner of.
+pub(super) const GAINED: Marks = ADDED | MODIFIED;
+const ANY: Marks = GAINED | REMOVED;
 
 /// A set of paths. A path can be in the set independently of the paths below it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Set(BTreeMap<Box<str>, Entry>);
+#[derive(Clone, Default)]
+pub struct Set {
+    /// The elements of all nodes.
+    text: String,
+    /// The first elements of the paths. While the set is built, the nodes whose parent is not added yet.
+    top: Vec<Node>,
+    /// All other nodes. Those with the same parent follow each other in the order of their elements.
+    nodes: Vec<Node>,
+}
 
-/// The part of the set that begins with one element.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Entry {
-    /// Whether the path that ends here is in the set.
-    own: bool,
-    below: Set,
+static EMPTY: Set = Set { text: String::new(), top: Vec::new(), nodes: Vec::new() };
+
+/// The start and the end of a part of an array.
+type Span = (usize, usize);
+
+/// An element of a path. It has marks, or nodes below it.
+#[derive(Clone, Copy)]
+struct Node {
+    element: Span,
+    below: Span,
+    marks: Marks,
+}
+
+/// The part of a set below one path. It iterates over its entries in the order of their elements.
+#[derive(Clone, Copy)]
+pub(super) struct Level<'a> {
+    set: &'a Set,
+    nodes: &'a [Node],
+}
+
+/// The part of a level that begins with one element.
+#[derive(Clone, Copy)]
+pub(super) struct Entry<'a> {
+    pub(super) marks: Marks,
+    pub(super) below: Level<'a>,
+}
+
+/// Builds a set: [`Builder::open`] begins an entry, the entries below it follow in their order, and [`Builder::close`] ends it.
+pub(super) struct Builder(Set);
+
+/// Which paths of a set remain in view of another set.
+#[derive(Clone, Copy)]
+enum Kept {
+    /// Those that have one of these marks in the other set.
+    Common(Marks),
+    /// Those that are not in the other set.
+    Others,
 }
 
 impl Set {
     /// Creates a set of paths that consist of field names: `&[&["status"]]`.
     pub fn of_fields(paths: &[&[&str]]) -> Self {
-        let mut set = Self::default();
-        for path in paths {
-            let elements: Vec<Box<str>> = path.iter().map(|name| element::field(name)).collect();
-            set.insert(&elements);
-        }
-        set
-    }
-
-    /// Reads the set from a `fieldsV1` object. Elements of unknown types are left out with everything below them.
-    pub fn from_tree(tree: &Tree) -> Result<Self, FieldsError> {
-        let mut set = Self::default();
-        for (key, below) in tree.as_object().into_iter().flatten() {
-            if key == "." {
-                continue;
+        let single = |path: &&[&str]| {
+            let mut set = Builder::new();
+            for (height, name) in path.iter().rev().enumerate() {
+                set.close_field(0, if height == 0 { MEMBER } else { 0 }, name);
             }
-            let Some(element) = element::canonical(key)? else { continue };
-            let is_own = below.get(".").is_some();
-            let below = Self::from_tree(below)?;
-            set.0.insert(element, Entry { own: is_own || below.is_empty(), below });
-        }
-        Ok(set)
-    }
-
-    /// Returns the set as a `fieldsV1` object.
-    pub fn to_tree(&self) -> Tree {
-        fn build(set: &Set, own: bool, members: &mut Vec<(json_tree::Key, Tree)>) -> Tree {
-            let first = members.len();
-            members.extend((own && !set.is_empty()).then(|| (".".into(), Tree::Object(Object::new()))));
-            for (element, entry) in &set.0 {
-                let below = build(&entry.below, entry.own, members);
-                members.push(((&**element).into(), below));
-            }
-            Tree::Object(Object::split_off(members, first))
-        }
-        build(self, false, &mut Vec::new())
-    }
-
-    /// Adds a path.
-    pub fn insert(&mut self, path: &[Box<str>]) {
-        let Some((first, rest)) = path.split_first() else { return };
-        let entry = self.0.entry(first.clone()).or_default();
-        if rest.is_empty() {
-            entry.own = true;
-        } else {
-            entry.below.insert(rest);
-        }
-    }
-
-    /// Adds the paths in `below` below an element, and the element itself if `own` is set.
-    pub(super) fn attach(&mut self, element: &str, own: bool, below: Self) {
-        if !own && below.is_empty() {
-            return;
-        }
-        let entry = self.0.entry(element.into()).or_default();
-        entry.own |= own;
-        entry.below.add(below);
+            set.finish()
+        };
+        Self::union_of(paths.iter().map(single).collect())
     }
 
     /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.top.is_empty()
     }
 
     /// Returns whether the path with these elements is in the set.
     pub fn contains(&self, path: &[Box<str>]) -> bool {
-        let Some((first, rest)) = path.split_first() else { return false };
-        self.0
-            .get(first)
-            .is_some_and(|entry| if rest.is_empty() { entry.own } else { entry.below.contains(rest) })
+        path.iter().fold(self.root(), |entry, element| entry.below.get(element)).is_member()
+    }
+
+    /// Returns whether the path with these field names is in the set.
+    pub(super) fn contains_field(&self, path: &[&str]) -> bool {
+        path.iter().fold(self.root(), |entry, name| entry.below.field(name)).is_member()
     }
 
     /// Returns the paths that are in at least one of the sets.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
-        let mut union = self.clone();
-        union.add(other.clone());
-        union
-    }
-
-    /// Adds the paths of another set. The cost depends on the size of the other set.
-    pub(super) fn add(&mut self, other: Self) {
-        if self.0.is_empty() {
-            *self = other;
-            return;
-        }
-        for (element, theirs) in other.0 {
-            match self.0.entry(element) {
-                btree_map::Entry::Vacant(place) => {
-                    place.insert(theirs);
-                }
-                btree_map::Entry::Occupied(mut place) => {
-                    let entry = place.get_mut();
-                    entry.own |= theirs.own;
-                    entry.below.add(theirs.below);
-                }
+        fn unite<'a>(set: &mut Builder, mut mine: Level<'a>, mut theirs: Level<'a>) {
+            while let Some((element, one, other)) = mine.next_with(&mut theirs) {
+                let first = set.open();
+                unite(set, one.below, other.below);
+                set.close(first, one.marks | other.marks, element);
             }
         }
+        let mut set = Builder::new();
+        unite(&mut set, self.level(), other.level());
+        set.finish()
     }
 
-    /// Removes the paths of another set. The cost depends on the size of the smaller set.
-    pub(super) fn subtract(&mut self, other: &Self) {
-        self.cut(other, |entry, theirs| {
-            entry.own &= !theirs.own;
-            entry.below.subtract(&theirs.below);
-        });
-    }
-
-    /// Removes the paths of another set and everything below them. The cost depends on the size of the smaller set.
-    pub(super) fn subtract_recursively(&mut self, other: &Self) {
-        self.cut(other, |entry, theirs| {
-            if theirs.own {
-                *entry = Entry::default();
-            } else {
-                entry.below.subtract_recursively(&theirs.below);
-            }
-        });
-    }
-
-    /// Changes the entries that are also in another set, and removes those that become empty.
-    fn cut(&mut self, other: &Self, change: impl Fn(&mut Entry, &Entry)) {
-        if self.0.len() < other.0.len() {
-            return self.0.retain(|element, entry| {
-                other.0.get(element).inspect(|theirs| change(entry, theirs));
-                entry.own || !entry.below.is_empty()
-            });
+    /// Returns the union of any number of sets. They are united by halves, so that no path is copied once for each set.
+    pub(super) fn union_of(mut sets: Vec<Self>) -> Self {
+        if sets.len() < 2 {
+            return sets.pop().unwrap_or_default();
         }
-        for (element, theirs) in &other.0 {
-            let Some(entry) = self.0.get_mut(element) else { continue };
-            change(entry, theirs);
-            if !entry.own && entry.below.is_empty() {
-                self.0.remove(element);
-            }
-        }
-    }
-
-    /// Returns whether the set has a path in common with a `fieldsV1` object in canonical form.
-    pub(super) fn meets(&self, tree: &Tree) -> bool {
-        let Tree::Object(theirs) = tree else { return false };
-        let meet = |entry: &Entry, below: &Tree| (entry.own && is_own(below)) || entry.below.meets(below);
-        if theirs.len() < self.0.len() {
-            return theirs
-                .iter()
-                .any(|(element, below)| self.0.get(&**element).is_some_and(|entry| meet(entry, below)));
-        }
-        self.0.iter().any(|(element, entry)| theirs.get(element).is_some_and(|below| meet(entry, below)))
+        let half = sets.split_off(sets.len() / 2);
+        Self::union_of(sets).union(&Self::union_of(half))
     }
 
     /// Returns the paths that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        self.kept(&|element, entry| match other.0.get(element) {
-            Some(theirs) => {
-                Entry { own: entry.own && theirs.own, below: entry.below.intersection(&theirs.below) }
-            }
-            None => Entry::default(),
-        })
+        self.marked_in(other, ANY)
+    }
+
+    /// Returns the paths of this set that have one of some marks in the other one.
+    pub(super) fn marked_in(&self, other: &Self, marks: Marks) -> Self {
+        self.kept(other, Kept::Common(marks))
     }
 
     /// Returns the paths of this set that are not in the other one.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
-        self.kept(&|element, entry| match other.0.get(element) {
-            Some(theirs) => {
-                Entry { own: entry.own && !theirs.own, below: entry.below.difference(&theirs.below) }
-            }
-            None => entry.clone(),
-        })
+        self.kept(other, Kept::Others)
     }
 
-    /// Returns the paths of this set that are neither in the other one nor below one of its paths.
-    #[must_use]
-    pub fn recursive_difference(&self, other: &Self) -> Self {
-        self.kept(&|element, entry| match other.0.get(element) {
-            Some(theirs) if theirs.own => Entry::default(),
-            Some(theirs) => Entry { own: entry.own, below: entry.below.recursive_difference(&theirs.below) },
-            None => entry.clone(),
-        })
-    }
-
-    /// Returns the changed entries without those that have become empty.
-    fn kept(&self, change: &dyn Fn(&str, &Entry) -> Entry) -> Self {
-        let mut kept = BTreeMap::new();
-        for (element, entry) in &self.0 {
-            let entry = change(element, entry);
-            if entry.own || !entry.below.is_empty() {
-                kept.insert(element.clone(), entry);
+    fn kept(&self, other: &Self, kept: Kept) -> Self {
+        fn keep(set: &mut Builder, mine: Level<'_>, mut theirs: Level<'_>, kept: Kept) {
+            for (element, entry) in mine {
+                let other = theirs.seek(element);
+                let stays = match kept {
+                    Kept::Common(_) if !other.is_member() && other.below.is_empty() => continue,
+                    Kept::Common(marks) => other.marks & marks != 0,
+                    Kept::Others => !other.is_member(),
+                };
+                let first = set.open();
+                keep(set, entry.below, other.below, kept);
+                set.close(first, if stays && entry.is_member() { MEMBER } else { 0 }, element);
             }
         }
-        Self(kept)
+        let mut set = Builder::new();
+        keep(&mut set, self.level(), other.level(), kept);
+        set.finish()
+    }
+
+    /// Returns whether the sets have a path in common.
+    pub(super) fn meets(&self, other: &Self) -> bool {
+        fn meets(mut mine: Level<'_>, mut theirs: Level<'_>) -> bool {
+            !theirs.is_empty()
+                && mine.any(|(element, entry)| {
+                    let other = theirs.seek(element);
+                    (entry.is_member() && other.is_member()) || meets(entry.below, other.below)
+                })
+        }
+        meets(self.level(), other.level())
+    }
+
+    /// Returns whether the other set lacks a path that has one of some marks in this set.
+    pub(super) fn exceeds(&self, marks: Marks, other: &Self) -> bool {
+        fn exceeds(mut mine: Level<'_>, marks: Marks, mut theirs: Level<'_>) -> bool {
+            mine.any(|(element, entry)| {
+                let other = theirs.seek(element);
+                (entry.marks & marks != 0 && !other.is_member()) || exceeds(entry.below, marks, other.below)
+            })
+        }
+        exceeds(self.level(), marks, other.level())
     }
 
     /// Adds all structs that contain a path of the set. Otherwise, structs are not part of a set.
     pub(super) fn with_structs(&self, schema: &Schema) -> Self {
-        let fields: Option<&Struct> = shape::resolved(schema).as_struct();
-        self.kept(&|element, entry| {
-            let name = element.strip_prefix("f:");
-            let declared = fields.zip(name).is_some_and(|(fields, name)| fields.field(name).is_some());
-            let below = match shape::below(schema, element) {
-                Some((child, _)) => entry.below.with_structs(child),
-                None => entry.below.clone(),
-            };
-            Entry { own: entry.own || (declared && !entry.below.is_empty()), below }
-        })
+        fn add(set: &mut Builder, level: Level<'_>, schema: Option<&Schema>) {
+            let is_struct = schema.is_some_and(|schema| shape::resolved(schema).as_struct().is_some());
+            for (element, entry) in level {
+                let child = schema.filter(|_| !entry.below.is_empty());
+                let child = child.and_then(|schema| shape::below(schema, element)).map(|(child, _)| child);
+                let first = set.open();
+                add(set, entry.below, child);
+                set.close(first, if is_struct && child.is_some() { MEMBER } else { entry.marks }, element);
+            }
+        }
+        let mut set = Builder::new();
+        add(&mut set, self.level(), Some(schema));
+        set.finish()
     }
 
     /// Replaces paths inside of an atomic value by the path of the value. The owner of a part thereby becomes the owner
-    /// of the complete value.
-    pub(super) fn reconciled(&self, schema: &Schema) -> Self {
-        self.kept(&|element, entry| match shape::below(schema, element) {
-            _ if entry.below.is_empty() => entry.clone(),
-            None => entry.clone(),
-            Some((child, atomic)) if shape::is_atom(child, atomic) => {
-                Entry { own: true, below: Self::default() }
+    /// of the complete value. Returns `None` if there are no such paths.
+    pub(super) fn reconciled(&self, schema: &Schema) -> Option<Self> {
+        fn is_inside_atom(level: Level<'_>, schema: &Schema) -> bool {
+            level.filter(|(_, entry)| !entry.below.is_empty()).any(|(element, entry)| {
+                shape::below(schema, element).is_some_and(|(child, atomic)| {
+                    shape::is_atom(child, atomic) || is_inside_atom(entry.below, child)
+                })
+            })
+        }
+        fn add(set: &mut Builder, level: Level<'_>, schema: Option<&Schema>) {
+            for (element, entry) in level {
+                let first = set.open();
+                match schema.and_then(|schema| shape::below(schema, element)) {
+                    Some((child, atomic)) if shape::is_atom(child, atomic) => {
+                        set.close(first, MEMBER, element)
+                    }
+                    child => {
+                        add(set, entry.below, child.map(|(child, _)| child));
+                        set.close(first, entry.marks, element);
+                    }
+                }
             }
-            Some((child, _)) => Entry { own: entry.own, below: entry.below.reconciled(child) },
+        }
+        is_inside_atom(self.level(), schema).then(|| {
+            let mut set = Builder::new();
+            add(&mut set, self.level(), Some(schema));
+            set.finish()
         })
-    }
-
-    /// Returns the paths of the set that have no longer path below them.
-    #[must_use]
-    pub fn leaves(&self) -> Self {
-        self.kept(&|_, entry| Entry { own: entry.own && entry.below.is_empty(), below: entry.below.leaves() })
     }
 
     /// Returns all paths in order, each as a list of elements.
     pub fn paths(&self) -> Vec<Vec<Box<str>>> {
-        fn collect(set: &Set, prefix: &mut Vec<Box<str>>, paths: &mut Vec<Vec<Box<str>>>) {
-            for (element, entry) in &set.0 {
-                prefix.push(element.clone());
-                if entry.own {
+        fn collect(level: Level<'_>, prefix: &mut Vec<Box<str>>, paths: &mut Vec<Vec<Box<str>>>) {
+            for (element, entry) in level {
+                prefix.push(element.into());
+                if entry.is_member() {
                     paths.push(prefix.clone());
                 }
-                collect(&entry.below, prefix, paths);
+                collect(entry.below, prefix, paths);
                 prefix.pop();
             }
         }
         let mut paths = Vec::new();
-        collect(self, &mut Vec::new(), &mut paths);
+        collect(self.level(), &mut Vec::new(), &mut paths);
         paths
     }
 
     /// Returns the number of paths.
     pub(super) fn count(&self) -> usize {
-        self.0.values().map(|entry| usize::from(entry.own) + entry.below.count()).sum()
+        fn count(level: Level<'_>) -> usize {
+            level.map(|(_, entry)| usize::from(entry.is_member()) + count(entry.below)).sum()
+        }
+        count(self.level())
     }
 
     /// Returns the first paths as conflict messages print them, and in their order: at each level, the paths that end there come
     /// before longer ones.
     pub fn described(&self, count: usize) -> Vec<String> {
-        fn collect(set: &Set, prefix: &str, count: usize, paths: &mut Vec<String>) {
+        fn collect(level: Level<'_>, prefix: &str, count: usize, paths: &mut Vec<String>) {
             let mut entries: Vec<_> =
-                set.0.iter().map(|(element, entry)| (Rank::of(element), element, entry)).collect();
+                level.map(|(element, entry)| (Rank::of(element), element, entry)).collect();
             entries.sort_by(|a, b| a.0.order(&b.0));
             let path = |element: &str| budget::path([prefix, &element::describe(element)].concat());
-            let own = entries.iter().filter(|(.., entry)| entry.own);
+            let own = entries.iter().filter(|(.., entry)| entry.is_member());
             paths.extend(own.take(count - paths.len()).map(|(_, element, _)| path(element)));
             for (_, element, entry) in entries {
                 if paths.len() < count && !entry.below.is_empty() {
-                    collect(&entry.below, &path(element), count, paths);
+                    collect(entry.below, &path(element), count, paths);
                 }
             }
         }
         let mut paths = Vec::new();
-        collect(self, "", count, &mut paths);
+        collect(self.level(), "", count, &mut paths);
         paths
     }
 
@@ -294,25 +286,190 @@ impl Set {
         path.iter().map(|element| element::describe(element)).collect()
     }
 
-    /// Returns the part of the set below an element, or `None` if there is none.
-    pub fn below(&self, element: &str) -> Option<&Self> {
-        self.0.get(element).map(|entry| &entry.below)
+    /// Returns the first elements of the paths.
+    pub(super) fn level(&self) -> Level<'_> {
+        Level { set: self, nodes: &self.top }
     }
 
-    /// Returns whether the path with only this element is in the set.
-    pub fn owns(&self, element: &str) -> bool {
-        self.0.get(element).is_some_and(|entry| entry.own)
+    fn root(&self) -> Entry<'_> {
+        Entry { marks: 0, below: self.level() }
+    }
+
+    #[inline]
+    fn bytes(&self, node: &Node) -> &[u8] {
+        &self.text.as_bytes()[node.element.0..node.element.1]
     }
 }
 
-/// Returns whether the path that ends above this part of a `fieldsV1` object is in the set.
-fn is_own(below: &Tree) -> bool {
-    below.as_object().is_none_or(|below| below.is_empty() || below.contains_key("."))
+impl PartialEq for Set {
+    fn eq(&self, other: &Self) -> bool {
+        !self.exceeds(ANY, other) && !other.exceeds(ANY, self)
+    }
+}
+
+impl Eq for Set {}
+
+impl std::fmt::Debug for Set {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{}", self.to_tree())
+    }
+}
+
+impl<'a> Level<'a> {
+    /// The level without entries.
+    pub(super) const NONE: Level<'static> = Level { set: &EMPTY, nodes: &[] };
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.nodes.is_empty()
+    }
+
+    /// Returns the entry of an element. It is empty if no path has the element.
+    #[inline]
+    pub(super) fn get(mut self, element: &str) -> Entry<'a> {
+        self.seek(element)
+    }
+
+    /// Returns the entry of a field of a struct or a key of a map.
+    #[inline]
+    pub(super) fn field(self, name: &str) -> Entry<'a> {
+        if self.is_empty() {
+            return Entry::NONE;
+        }
+        let found = self.nodes.binary_search_by(|node| match self.set.bytes(node) {
+            [b'f', b':', other @ ..] => other.cmp(name.as_bytes()),
+            // The elements of all other types come after those of fields.
+            _ => Ordering::Greater,
+        });
+        found.map_or(Entry::NONE, |at| self.entry(&self.nodes[at]))
+    }
+
+    /// Like [`Self::get`] for ascending elements: skips the entries up to this element. In similar sets, it is the next one.
+    #[inline]
+    fn seek(&mut self, element: &str) -> Entry<'a> {
+        let Some(next) = self.nodes.first() else { return Entry::NONE };
+        let found = match self.set.bytes(next).cmp(element.as_bytes()) {
+            Ordering::Equal => Ok(0),
+            Ordering::Greater => Err(0),
+            Ordering::Less => {
+                self.nodes.binary_search_by(|node| self.set.bytes(node).cmp(element.as_bytes()))
+            }
+        };
+        let (entry, rest) = match found {
+            Ok(at) => (self.entry(&self.nodes[at]), at + 1),
+            Err(at) => (Entry::NONE, at),
+        };
+        self.nodes = &self.nodes[rest..];
+        entry
+    }
+
+    /// Takes the next element of two levels, with its entry in each.
+    #[inline]
+    fn next_with(&mut self, other: &mut Self) -> Option<(&'a str, Entry<'a>, Entry<'a>)> {
+        let order = match (self.nodes.first(), other.nodes.first()) {
+            (Some(mine), Some(theirs)) => self.set.bytes(mine).cmp(other.set.bytes(theirs)),
+            (Some(_), None) => Ordering::Less,
+            (None, _) => Ordering::Greater,
+        };
+        if order.is_gt() {
+            return other.next().map(|(element, theirs)| (element, Entry::NONE, theirs));
+        }
+        let (element, mine) = self.next()?;
+        Some((element, mine, if order.is_eq() { other.next()?.1 } else { Entry::NONE }))
+    }
+
+    #[inline]
+    fn entry(&self, node: &Node) -> Entry<'a> {
+        let set = self.set;
+        Entry { marks: node.marks, below: Level { set, nodes: &set.nodes[node.below.0..node.below.1] } }
+    }
+}
+
+#[allow(clippy::copy_iterator, reason = "a level is a view, like a slice")]
+impl<'a> Iterator for Level<'a> {
+    type Item = (&'a str, Entry<'a>);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        let (node, rest) = self.nodes.split_first()?;
+        self.nodes = rest;
+        Some((&self.set.text[node.element.0..node.element.1], self.entry(node)))
+    }
+}
+
+impl Entry<'_> {
+    const NONE: Entry<'static> = Entry { marks: 0, below: Level::NONE };
+
+    /// Returns whether the path that ends here is in the set.
+    #[inline]
+    pub(super) fn is_member(&self) -> bool {
+        self.marks != 0
+    }
+}
+
+impl Builder {
+    /// A builder that allocates as it goes. An object can have thousands of managers with a tiny set each.
+    pub(super) fn new() -> Self {
+        Self(Set::default())
+    }
+
+    /// A builder with room for the set of a usual write.
+    pub(super) fn roomy() -> Self {
+        Self(Set {
+            text: String::with_capacity(1024),
+            top: Vec::with_capacity(24),
+            nodes: Vec::with_capacity(24),
+        })
+    }
+
+    /// Begins an entry. The result is the argument of the call that ends it.
+    #[inline]
+    pub(super) fn open(&self) -> usize {
+        self.0.top.len()
+    }
+
+    /// Ends an entry. It is left out if it has no marks and nothing below it.
+    #[inline]
+    pub(super) fn close(&mut self, first: usize, marks: Marks, element: &str) {
+        if marks != 0 || first < self.open() {
+            let start = self.0.text.len();
+            self.0.text.push_str(element);
+            self.add(first, marks, (start, self.0.text.len()));
+        }
+    }
+
+    /// Like [`Self::close`], for a field of a struct or a key of a map.
+    #[inline]
+    pub(super) fn close_field(&mut self, first: usize, marks: Marks, name: &str) {
+        if marks != 0 || first < self.open() {
+            let start = self.0.text.len();
+            self.0.text.push_str("f:");
+            self.0.text.push_str(name);
+            self.add(first, marks, (start, self.0.text.len()));
+        }
+    }
+
+    pub(super) fn finish(self) -> Set {
+        self.0
+    }
+
+    #[inline]
+    fn add(&mut self, first: usize, marks: Marks, element: Span) {
+        let Set { top, nodes, .. } = &mut self.0;
+        let start = nodes.len();
+        if first < top.len() {
+            nodes.extend_from_slice(&top[first..]);
+            top.truncate(first);
+        }
+        top.push(Node { element, below: (start, nodes.len()), marks });
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Tree;
+    use crate::fields::FieldsError;
     use json_tree::json;
     use proptest::prelude::*;
 
@@ -359,15 +516,12 @@ mod tests {
     }
 
     #[test]
-    fn differences_remove_paths_with_or_without_those_below() {
+    fn a_difference_keeps_the_paths_below() {
         let have = set(json!({"f:status": {".": {}, "f:a": {}, "f:b": {}}, "f:spec": {}}));
-        let without = set(json!({"f:status": {}}));
         assert_eq!(
-            have.difference(&without).to_tree(),
+            have.difference(&set(json!({"f:status": {}}))).to_tree(),
             json!({"f:status": {"f:a": {}, "f:b": {}}, "f:spec": {}})
         );
-        assert_eq!(have.recursive_difference(&without).to_tree(), json!({"f:spec": {}}));
-        assert_eq!(have.leaves().to_tree(), json!({"f:status": {"f:a": {}, "f:b": {}}, "f:spec": {}}));
     }
 
     fn any_set() -> impl Strategy<Value = Set> {
@@ -375,14 +529,9 @@ mod tests {
             prop_oneof![Just("f:a"), Just("f:b"), Just("k:{\"n\":1}"), Just("v:\"x\"")],
             1..4,
         );
-        prop::collection::vec(path, 0..6).prop_map(|paths| {
-            let mut set = Set::default();
-            for path in paths {
-                let path: Vec<Box<str>> = path.into_iter().map(Into::into).collect();
-                set.insert(&path);
-            }
-            set
-        })
+        let single =
+            |path: Vec<&str>| set(path.iter().rfold(json!({}), |below, &step| json!({ step: below })));
+        prop::collection::vec(path.prop_map(single), 0..6).prop_map(Set::union_of)
     }
 
     proptest! {
@@ -395,22 +544,13 @@ mod tests {
             prop_assert_eq!(paths(&a.intersection(&b)), pa.intersection(&pb).cloned().collect());
             prop_assert_eq!(paths(&a.difference(&b)), pa.difference(&pb).cloned().collect());
             prop_assert_eq!(a.difference(&b).union(&a.intersection(&b)), a.clone());
-            prop_assert_eq!(a.meets(&b.to_tree()), !a.intersection(&b).is_empty());
-            let changed = |change: fn(&mut Set, &Set)| {
-                let mut set = a.clone();
-                change(&mut set, &b);
-                set
-            };
-            prop_assert_eq!(changed(Set::subtract), a.difference(&b));
-            prop_assert_eq!(changed(Set::subtract_recursively), a.recursive_difference(&b));
+            prop_assert_eq!(a == b, pa == pb);
+            prop_assert_eq!(a.meets(&b), !pa.is_disjoint(&pb));
+            prop_assert_eq!(a.meets_encoded(&b.to_tree()), !pa.is_disjoint(&pb));
+            prop_assert_eq!(a.exceeds(MEMBER, &b), !pa.is_subset(&pb));
             prop_assert_eq!(Set::from_tree(&a.to_tree()), Ok(a.clone()));
-            prop_assert!(a.iter_contains(&pa));
-        }
-    }
-
-    impl Set {
-        fn iter_contains(&self, paths: &std::collections::BTreeSet<Vec<Box<str>>>) -> bool {
-            paths.iter().all(|path| self.contains(path))
+            prop_assert_eq!(Set::from_canonical(&a.to_tree()), Some(a.clone()));
+            prop_assert!(pb.iter().all(|path| a.contains(path) == pa.contains(path)));
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The directives of a strategic merge patch, and their removal from added values.
 
+use super::members::{has_member, without_nulls};
 use crate::Tree;
 
 /// `replace` or `delete` for an object. In an item of a list, the other keys identify the item.
@@ -18,32 +19,22 @@ pub(super) fn field_of<'a>(key: &'a str, directive: &str) -> Option<&'a str> {
 
 /// Prepares a part of a patch that has no counterpart in the object for being added: removes nulls in objects and
 /// everything that contains `$patch`. Returns `None` if the value itself contains it.
-pub(super) fn taken_over(patch: Tree) -> Option<Tree> {
-    let mut patch = patch;
-    drop_nulls(&mut patch);
-    without_directives(patch)
-}
-
-fn drop_nulls(tree: &mut Tree) {
-    match tree {
-        Tree::Object(object) => object.retain(|_, value| {
-            drop_nulls(value);
-            !value.is_null()
-        }),
-        Tree::Array(items) => items.iter_mut().for_each(drop_nulls),
-        _ => {}
-    }
+pub(super) fn taken_over(patch: &Tree) -> Option<Tree> {
+    without_directives(without_nulls(patch))
 }
 
 /// Like [`taken_over`], but keeps nulls.
-pub(super) fn without_directives(tree: Tree) -> Option<Tree> {
+pub(super) fn without_directives(mut tree: Tree) -> Option<Tree> {
+    (!has_member(&tree, &|key, _| key == PATCH) || stays(&mut tree)).then_some(tree)
+}
+
+/// Removes the parts of a value that contain `$patch`, and returns whether the value itself remains.
+fn stays(tree: &mut Tree) -> bool {
     match tree {
-        Tree::Object(object) if object.contains_key(PATCH) => None,
-        Tree::Object(object) => {
-            let kept = object.into_iter().filter_map(|(key, value)| Some((key, without_directives(value)?)));
-            Some(Tree::Object(values::object(kept)))
-        }
-        Tree::Array(items) => Some(Tree::Array(items.into_iter().filter_map(without_directives).collect())),
-        other => Some(other),
+        Tree::Object(object) if object.contains_key(PATCH) => return false,
+        Tree::Object(object) => object.retain(|_, value| stays(value)),
+        Tree::Array(items) => items.retain_mut(stays),
+        _ => {}
     }
+    true
 }

@@ -3,6 +3,7 @@
 //! Upstream: `gopkg.in/evanphx/json-patch.v4`.
 
 use super::PatchError;
+use super::members::{set_member, without_nulls};
 use crate::decode::json_type;
 use crate::{Object, Tree};
 
@@ -19,29 +20,19 @@ pub fn merge(original: &Tree, patch: &Tree) -> Result<Tree, PatchError> {
     Ok(Tree::Object(object))
 }
 
+/// An object that the patch does not change remains shared.
 fn merge_object(object: &mut Object, patch: &Object) {
-    for (key, value) in patch {
-        match (object.get_mut(key), value) {
-            (_, Tree::Null) => {
-                object.remove(key);
+    for (key, value) in patch.members() {
+        let merged = match (object.get_key(key), value) {
+            (_, Tree::Null) => None,
+            (Some(Tree::Object(inner)), Tree::Object(patch)) => {
+                let mut inner = inner.clone();
+                merge_object(&mut inner, patch);
+                Some(Tree::Object(inner))
             }
-            (Some(Tree::Object(inner)), Tree::Object(patch)) => merge_object(inner, patch),
-            _ => {
-                object.insert(key.clone(), without_nulls(value));
-            }
-        }
-    }
-}
-
-/// Removes the nulls from an added value. This includes nulls in lists, which the RFC would keep.
-fn without_nulls(tree: &Tree) -> Tree {
-    match tree {
-        Tree::Object(object) => {
-            let kept = object.iter().filter(|(_, value)| !value.is_null());
-            Tree::Object(values::object(kept.map(|(key, value)| (key.clone(), without_nulls(value)))))
-        }
-        Tree::Array(items) => Tree::Array(items.iter().map(without_nulls).collect()),
-        other => other.clone(),
+            _ => Some(without_nulls(value)),
+        };
+        set_member(object, key, merged);
     }
 }
 

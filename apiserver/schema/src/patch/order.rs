@@ -8,36 +8,48 @@ use crate::Tree;
 /// is none. The first of several equal items counts.
 pub(super) struct ItemPositions<'a> {
     merge_key: Option<&'a str>,
-    places: BTreeMap<String, usize>,
+    places: BTreeMap<Name<'a>, usize>,
+}
+
+/// The identity of an item.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Name<'a> {
+    Text(&'a str),
+    Whole(i64),
+    /// The JSON of any other value. Equal values have the same text, because the keys of a tree are sorted.
+    Other(String),
 }
 
 impl<'a> ItemPositions<'a> {
-    pub(super) fn of(list: &[Tree], merge_key: Option<&'a str>) -> Self {
+    pub(super) fn of(list: impl IntoIterator<Item = &'a Tree>, merge_key: Option<&'a str>) -> Self {
         let mut places = Self { merge_key, places: BTreeMap::new() };
-        for (at, item) in list.iter().enumerate() {
+        for (at, item) in list.into_iter().enumerate() {
             places.put(item, at);
         }
         places
     }
 
-    pub(super) fn at(&self, item: &Tree) -> Option<usize> {
+    pub(super) fn at(&self, item: &'a Tree) -> Option<usize> {
+        if self.places.is_empty() {
+            return None;
+        }
         self.places.get(&self.name(item)?).copied()
     }
 
     /// Adds an item. Returns `false` if there is an equal one already.
-    pub(super) fn put(&mut self, item: &Tree, at: usize) -> bool {
+    pub(super) fn put(&mut self, item: &'a Tree, at: usize) -> bool {
         let Some(name) = self.name(item) else { return true };
         let known = self.places.len();
         self.places.entry(name).or_insert(at);
         self.places.len() > known
     }
 
-    /// Equal values have the same text, because the keys of a tree are sorted.
-    fn name(&self, item: &Tree) -> Option<String> {
-        match self.merge_key {
-            Some(key) => item.get(key).map(Tree::to_string),
-            None => Some(item.to_string()),
-        }
+    fn name(&self, item: &'a Tree) -> Option<Name<'a>> {
+        let value = self.merge_key.map_or(Some(item), |key| item.get(key))?;
+        Some(match value {
+            Tree::String(text) => Name::Text(text),
+            _ => value.as_i64().map_or_else(|| Name::Other(value.to_string()), Name::Whole),
+        })
     }
 }
 
@@ -55,11 +67,12 @@ struct OrderedItem {
 /// ```
 pub(super) fn arrange(
     merged: Vec<Tree>,
-    wanted: &[Tree],
-    server: &[Tree],
-    merge_key: Option<&str>,
+    wanted: &ItemPositions<'_>,
+    server: &ItemPositions<'_>,
 ) -> Vec<Tree> {
-    let (wanted, server) = (ItemPositions::of(wanted, merge_key), ItemPositions::of(server, merge_key));
+    if merged.len() < 2 {
+        return merged;
+    }
     let placed = merged.into_iter().map(|item| OrderedItem {
         wanted: wanted.at(&item),
         server: server.at(&item),

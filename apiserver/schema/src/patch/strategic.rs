@@ -1,17 +1,20 @@
 //! Strategic merge patch: lists are merged by their merge keys, and directives control the rest.
 //!
 //! The schema contains the strategy and the merge key of each field. Where there is no schema, maps are merged and
-//! lists are replaced.
+//! lists are replaced. The result shares each map with the original that the patch does not change.
 //!
 //! Upstream: `k8s.io/apimachinery/pkg/util/strategicpatch`.
 
 use std::collections::BTreeSet;
+
+use json_tree::Key;
 
 use super::PatchError;
 use super::directives::{
     DELETE_FROM_LIST, PATCH, RETAIN_KEYS, SET_ELEMENT_ORDER, field_of, taken_over, without_directives,
 };
 use super::go_text::{go_list, go_text};
+use super::members::set_member;
 use super::order::{ItemPositions, arrange};
 use crate::budget::{Budget, DOCUMENT, Size};
 use crate::decode::go_kind;
@@ -33,31 +36,33 @@ pub fn strategic(schema: &Schema, original: &Tree, patch: &Tree) -> Result<Tree,
         )));
     };
     let original = original.as_object().cloned().unwrap_or_default();
-    merge_object(Some(schema), original, patch.clone()).map(Tree::Object)
+    merge_object(Some(schema), original, patch).map(Tree::Object)
 }
 
-fn merge_object(schema: Option<&Schema>, mut original: Object, mut patch: Object) -> Patched<Object> {
-    if let Some(directive) = patch.get(PATCH) {
-        return match directive.as_str() {
-            Some("replace") => {
-                patch.remove(PATCH);
-                Ok(patch)
-            }
-            Some("delete") => Ok(Object::new()),
-            _ => Err(unknown_directive(directive, &patch)),
-        };
+fn merge_object(schema: Option<&Schema>, mut original: Object, patch: &Object) -> Patched<Object> {
+    let mut patch = patch.clone();
+    if patch.keys().any(|key| key.starts_with('$')) {
+        if let Some(directive) = patch.get(PATCH) {
+            return match directive.as_str() {
+                Some("replace") => {
+                    patch.remove(PATCH);
+                    Ok(patch)
+                }
+                Some("delete") => Ok(Object::new()),
+                _ => Err(unknown_directive(directive, &patch)),
+            };
+        }
+        retain_keys(&mut original, &mut patch)?;
+        set_element_orders(schema, &mut original, &mut patch)?;
     }
-    retain_keys(&mut original, &mut patch)?;
-    set_element_orders(schema, &mut original, &mut patch)?;
-    for (key, value) in patch {
-        let (field, deletes) = match field_of(&key, DELETE_FROM_LIST) {
-            Some(field) => (field, true),
-            None if key.starts_with(DELETE_FROM_LIST) => {
-                return Err(malformed("invalid patch format of primitive list"));
-            }
-            None => (key.as_str(), false),
-        };
-        merge_field(schema, &mut original, field, value, deletes)?;
+    for (key, value) in patch.members() {
+        if key.starts_with(DELETE_FROM_LIST) {
+            let field = field_of(key, DELETE_FROM_LIST)
+                .ok_or_else(|| malformed("invalid patch format of primitive list"))?;
+            merge_field(schema, &mut original, &field.into(), value, true)?;
+        } else {
+            merge_field(schema, &mut original, key, value, false)?;
+        }
     }
     Ok(original)
 }
@@ -65,22 +70,18 @@ fn merge_object(schema: Option<&Schema>, mut original: Object, mut patch: Object
 fn merge_field(
     schema: Option<&Schema>,
     original: &mut Object,
-    name: &str,
-    patch: Tree,
+    name: &Key,
+    patch: &Tree,
     deletes: bool,
 ) -> Patched<()> {
-    if patch.is_null() {
-        original.remove(name);
-        return Ok(());
-    }
-    let current = original.get_mut(name);
-    let merged = match (current.map(Tree::take), patch) {
+    let merged = match (original.get_key(name), patch) {
+        (_, Tree::Null) => None,
         (Some(Tree::Object(current)), Tree::Object(patch)) => {
             let (child, strategy) = lookup(schema, name)?;
             if strategy.is_some_and(|strategy| strategy.replace) {
-                Some(Tree::Object(patch))
+                Some(Tree::Object(patch.clone()))
             } else {
-                Some(Tree::Object(merge_object(child, current, patch)?))
+                Some(Tree::Object(merge_object(child, current.clone(), patch)?))
             }
         }
         (Some(Tree::Array(current)), Tree::Array(patch)) => {
@@ -88,13 +89,10 @@ fn merge_field(
             Some(Tree::Array(merge_list(child, strategy, current, patch, deletes)?))
         }
         // There is no list to delete from.
-        (current, _) if deletes => current,
-        (_, patch) => taken_over(patch),
+        _ if deletes => return Ok(()),
+        _ => taken_over(patch),
     };
-    match merged {
-        Some(merged) => original.insert(name.to_owned(), merged),
-        None => original.remove(name),
-    };
+    set_member(original, name, merged);
     Ok(())
 }
 
@@ -135,14 +133,16 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Patched<()> {
     if patch.iter().any(|(key, value)| !value.is_null() && !directive(key) && !kept(key)) {
         return Err(malformed("invalid patch format of retainKeys"));
     }
-    original.retain(|key, _| kept(key));
+    if !original.keys().all(|key| kept(key)) {
+        original.retain(|key, _| kept(key));
+    }
     Ok(())
 }
 
 /// Merges the lists for which the patch specifies an order, and removes them from the patch.
 fn set_element_orders(schema: Option<&Schema>, original: &mut Object, patch: &mut Object) -> Patched<()> {
-    let directives: Vec<String> =
-        patch.keys().filter(|key| key.starts_with(SET_ELEMENT_ORDER)).cloned().collect();
+    let keys = patch.members().map(|(key, _)| key);
+    let directives: Vec<Key> = keys.filter(|key| key.starts_with(SET_ELEMENT_ORDER)).cloned().collect();
     for directive in directives {
         let order = match patch.remove(&directive) {
             Some(Tree::Array(order)) => order,
@@ -169,20 +169,22 @@ fn set_element_order(
     if let Some(patched) = patched {
         same_order(patched, order, merge_key)?;
     }
-    let server = live.cloned().unwrap_or_default();
-    let merged = match (live.is_some(), patch.remove(name)) {
-        (true, None) => server.clone(),
-        (false, Some(patched)) => match without_directives(patched) {
+    let merged = match (live, patch.remove(name)) {
+        (Some(live), None) => live.clone(),
+        (None, Some(patched)) => match without_directives(patched) {
             Some(Tree::Array(items)) => items,
             _ => Vec::new(),
         },
-        (true, Some(Tree::Array(patched))) => merge_list(child, strategy, server.clone(), patched, false)?,
+        (Some(live), Some(Tree::Array(patched))) => merge_list(child, strategy, live, &patched, false)?,
         _ => return Ok(()),
     };
     if let Some(key) = merge_key {
         require_keys(&merged, key)?;
     }
-    original.insert(name.to_owned(), Tree::Array(arrange(merged, order, &server, merge_key)));
+    let server = ItemPositions::of(live.into_iter().flatten(), merge_key);
+    let arranged = arrange(merged, &ItemPositions::of(order, merge_key), &server);
+    drop(server);
+    set_member(original, &name.into(), Some(Tree::Array(arranged)));
     Ok(())
 }
 
@@ -228,21 +230,21 @@ fn require_keys(items: &[Tree], key: &str) -> Patched<()> {
 fn merge_list(
     list: Option<&Schema>,
     strategy: Option<&PatchStrategy>,
-    original: Vec<Tree>,
-    patch: Vec<Tree>,
+    original: &[Tree],
+    patch: &[Tree],
     deletes: bool,
 ) -> Patched<Vec<Tree>> {
     let merges = strategy.is_some_and(|strategy| strategy.merge);
     if !merges && !deletes {
-        return Ok(patch);
+        return Ok(patch.to_vec());
     }
     if original.is_empty() && patch.is_empty() {
-        return Ok(original);
+        return Ok(Vec::new());
     }
-    if !of_objects(&original, &patch)? {
+    if !of_objects(original, patch)? {
         return Ok(if deletes {
-            let gone = ItemPositions::of(&patch, None);
-            original.into_iter().filter(|item| gone.at(item).is_none()).collect()
+            let gone = ItemPositions::of(patch, None);
+            original.iter().filter(|item| gone.at(item).is_none()).cloned().collect()
         } else {
             merge_scalars(original, patch)
         });
@@ -267,54 +269,55 @@ fn of_objects(original: &[Tree], patch: &[Tree]) -> Patched<bool> {
     Err(PatchError::Broken(text))
 }
 
-fn merge_scalars(original: Vec<Tree>, patch: Vec<Tree>) -> Vec<Tree> {
-    let mut known = ItemPositions::of(&[], None);
-    let merged: Vec<Tree> =
-        original.iter().chain(&patch).filter(|item| known.put(item, 0)).cloned().collect();
-    arrange(merged, &patch, &original, None)
+fn merge_scalars(original: &[Tree], patch: &[Tree]) -> Vec<Tree> {
+    let mut known = ItemPositions::of([], None);
+    let merged: Vec<Tree> = original.iter().chain(patch).filter(|item| known.put(item, 0)).cloned().collect();
+    arrange(merged, &ItemPositions::of(patch, None), &ItemPositions::of(original, None))
 }
 
 fn merge_objects(
     schema: Option<&Schema>,
-    original: Vec<Tree>,
-    patch: Vec<Tree>,
+    original: &[Tree],
+    patch: &[Tree],
     merge_key: &str,
 ) -> Patched<Vec<Tree>> {
     let (original, patch) = list_directives(original, patch, merge_key)?;
-    let mut merged = original.clone();
-    let mut places = ItemPositions::of(&merged, Some(merge_key));
+    let server = ItemPositions::of(original.iter().copied(), Some(merge_key));
+    let mut added = ItemPositions::of([], Some(merge_key));
+    let mut merged = Vec::with_capacity(original.len() + patch.len());
+    merged.extend(original.into_iter().cloned());
     let (mut patched, mut again) = (vec![false; merged.len()], Budget::new(MERGED_AGAIN));
-    for item in &patch {
+    for &item in &patch {
         key_of(item, merge_key)?;
-        match places.at(item) {
+        match server.at(item).or_else(|| added.at(item)) {
             Some(at) => {
                 if std::mem::replace(&mut patched[at], true) {
                     again.tree(&merged[at], 0).map_err(|_| repeats_too_often(item, merge_key))?;
                 }
-                let (Tree::Object(current), Tree::Object(patch)) = (merged[at].take(), item.clone()) else {
+                let (Tree::Object(current), Tree::Object(patch)) = (merged[at].take(), item) else {
                     unreachable!("all items are objects")
                 };
                 merged[at] = Tree::Object(merge_object(schema, current, patch)?);
             }
             None => {
-                places.put(item, merged.len());
+                added.put(item, merged.len());
                 merged.push(item.clone());
                 patched.push(true);
             }
         }
     }
     require_keys(&merged, merge_key)?;
-    Ok(arrange(merged, &patch, &original, Some(merge_key)))
+    Ok(arrange(merged, &ItemPositions::of(patch, Some(merge_key)), &server))
 }
 
 /// Applies the items that are directives. Returns the rest of the original list and of the patch.
-fn list_directives(
-    mut original: Vec<Tree>,
-    patch: Vec<Tree>,
-    merge_key: &str,
-) -> Patched<(Vec<Tree>, Vec<Tree>)> {
+fn list_directives<'a>(
+    original: &'a [Tree],
+    patch: &'a [Tree],
+    merge_key: &'a str,
+) -> Patched<(Vec<&'a Tree>, Vec<&'a Tree>)> {
     let mut rest = Vec::with_capacity(patch.len());
-    let mut deleted = ItemPositions::of(&[], Some(merge_key));
+    let mut deleted = ItemPositions::of([], Some(merge_key));
     let mut replace = false;
     for item in patch {
         let Some(directive) = item.get(PATCH) else {
@@ -323,8 +326,8 @@ fn list_directives(
         };
         match directive.as_str() {
             Some("delete") => {
-                key_of(&item, merge_key)?;
-                deleted.put(&item, 0);
+                key_of(item, merge_key)?;
+                deleted.put(item, 0);
             }
             Some("replace") => replace = true,
             Some("merge") => {
@@ -335,8 +338,10 @@ fn list_directives(
             _ => return Err(unknown_directive(directive, item.as_object().unwrap_or(&Object::new()))),
         }
     }
-    original.retain(|item| deleted.at(item).is_none());
-    Ok(if replace { (rest, Vec::new()) } else { (original, rest) })
+    if replace {
+        return Ok((rest, Vec::new()));
+    }
+    Ok((original.iter().filter(|item| deleted.at(item).is_none()).collect(), rest))
 }
 
 fn repeats_too_often(item: &Tree, merge_key: &str) -> PatchError {

@@ -15,6 +15,7 @@ use kinds::{Subresource, tree};
 use schema::fields::Set;
 use schema::fields::apply::{self, Applied, Apply, ApplyError};
 use schema::{Schema, Tree, decode};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// Prefix of errors about duplicate keys.
@@ -32,7 +33,7 @@ pub(super) async fn apply(
     let creates = sub == Subresource::None || kind.strategy.create_on_update();
     for _ in 0..ATTEMPTS_MAX {
         let outcome = update::apply(context, kind, sub, options, |old| {
-            let mut tree = config.apply(context, kind, sub, options, old)?;
+            let mut tree = config.apply(context, kind, sub, options, Some(old))?;
             create::check_namespace(context, kind, &mut tree)?;
             update::check_name(context, &tree)?;
             Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from_patch(tree, old) })
@@ -49,7 +50,7 @@ pub(super) async fn apply(
         let tree = config.create(context, kind, sub, options)?;
         update::check_may_create(context, kind, sub.as_str())?;
         let make = super::first_then(tree, || config.create(context, kind, sub, options));
-        match create::create_with_managers(context, kind, make, options).await {
+        match Box::pin(create::create_with_managers(context, kind, make, options)).await {
             // Another request created the object: apply to it.
             Err(ApiError::AlreadyExists { .. }) => {}
             outcome => return outcome,
@@ -87,15 +88,17 @@ impl Config {
         Ok(Self { tree, duplicates: duplicates.into_iter().next() })
     }
 
-    /// Applies the configuration to a stored object and sets defaults.
+    /// Applies the configuration to a stored object, or else to an empty one, and sets defaults.
     fn apply(
         &self,
         context: &Context,
-        kind: &Kind,
+        kind: &Arc<Kind>,
         sub: Subresource,
         options: &WriteOptions,
-        old: &Tree,
+        stored: Option<&Tree>,
     ) -> ApiResult<Tree> {
+        let old = &*stored.map_or_else(|| Cow::Owned(decode::zero(&kind.schema)), Cow::Borrowed);
+        let complete = stored.filter(|_| update::is_read_complete(kind));
         if context.server.config.switches.is_standalone() {
             refuse_removed_versions(kind, old)?;
         }
@@ -104,13 +107,17 @@ impl Config {
             sub,
             reset: reset_fields(kind, sub),
             convert: &|object, from, to| in_version(context, kind, object, from, to),
+            is_conformed: complete.is_some(),
         };
         let result = self.run(context, &target, options, old)?;
         let mut tree = result.object;
         if result.changed {
-            schema::default::apply(&kind.schema, &mut tree)?;
+            schema::default::apply_changes(&kind.schema, &mut tree, complete.unwrap_or(&Tree::Null))?;
             context.empties.note_labels(&tree);
-            kind.strategy.default(&mut tree);
+            match stored {
+                Some(_) => update::set_defaults(context, kind, sub, options, &mut tree),
+                None => kind.strategy.default(&mut tree),
+            }
         }
         Ok(tree)
     }
@@ -119,11 +126,11 @@ impl Config {
     fn create(
         &self,
         context: &Context,
-        kind: &Kind,
+        kind: &Arc<Kind>,
         sub: Subresource,
         options: &WriteOptions,
     ) -> ApiResult<Tree> {
-        let mut tree = self.apply(context, kind, sub, options, &decode::zero(&kind.schema))?;
+        let mut tree = self.apply(context, kind, sub, options, None)?;
         let uid = tree::str_at(&tree, "metadata.uid");
         if !uid.is_empty() {
             let text = format!(
@@ -145,8 +152,8 @@ impl Config {
         options: &WriteOptions,
         old: &Tree,
     ) -> ApiResult<Tree> {
-        let (sub, reset) = (Subresource::Scale, Set::default());
-        let target = ApplyType { expected, sub, reset, convert: &|_, _, _| None };
+        let (sub, reset) = (Subresource::Scale, &Set::default());
+        let target = ApplyType { expected, sub, reset, convert: &|_, _, _| None, is_conformed: false };
         let applied = self.run(context, &target, options, old)?;
         Ok(applied.object)
     }
@@ -158,7 +165,7 @@ impl Config {
         options: &WriteOptions,
         old: &Tree,
     ) -> ApiResult<Applied> {
-        let ApplyType { expected, sub, reset, convert } = target;
+        let ApplyType { expected, sub, reset, convert, is_conformed } = *target;
         let request = Apply {
             manager: &options.field_manager,
             force: context.query.flag("force"),
@@ -169,6 +176,7 @@ impl Config {
             time: &clock::seconds(context.now),
             reset,
             convert,
+            is_conformed,
         };
         let applied = apply::apply(expected.schema, old, &self.tree, &request).map_err(refused)?;
         self.report(context, options.validation)?;
@@ -196,8 +204,9 @@ impl Config {
 struct ApplyType<'a> {
     expected: ExpectedKind<'a>,
     sub: Subresource,
-    reset: Set,
+    reset: &'a Set,
     convert: apply::Convert<'a, 'a>,
+    is_conformed: bool,
 }
 
 /// Upstream cannot apply to a custom resource with a manager whose version was removed from the definition. A cluster drops

@@ -15,9 +15,8 @@ use crate::resources::storage::empties;
 use crate::state::context::Context;
 use crate::state::reviewers::Attempts;
 use bytes::Bytes;
-use json_tree::json;
 use kinds::{Subresource, field, tree, write};
-use mvcc::{Key, Precondition};
+use mvcc::{Entry, Key, Precondition};
 use schema::Tree;
 use schema::budget::OBJECT;
 use std::borrow::Cow;
@@ -32,6 +31,9 @@ const PREFIX_MAX: usize = 58;
 /// Some kinds allow any length of names. With three bytes for each, a name still fits into a request head of HTTP/2, so that
 /// the object can be read and deleted.
 const NAME_BYTES_MAX: usize = 4096;
+/// Length of a JSON text up to which its tree has neither too many values nor too many bytes: each value takes two bytes of text, and
+/// counts at most one byte for each level.
+const SMALL_BYTES_MAX: usize = OBJECT.bytes / 128;
 
 /// Creates the object in the request body.
 pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
@@ -53,8 +55,9 @@ pub(super) async fn create(context: &Context, kind: &Arc<Kind>, bytes: Bytes) ->
 
 /// Removes fields that only the server sets, so that they get no field manager.
 fn remove_system_fields(tree: &mut Tree) {
+    let Some(Tree::Object(metadata)) = tree.get_mut("metadata") else { return };
     for name in ["creationTimestamp", "uid", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
-        tree::remove(tree, &format!("metadata.{name}"));
+        metadata.remove(name);
     }
 }
 
@@ -111,7 +114,7 @@ pub(super) async fn create_with_managers(
             Attempt::Stale => {
                 attempts += 1;
                 if tries.turn.is_none() {
-                    tries.turn = Some(context.server.turns.take(&context.info.namespace).await);
+                    tries.turn = Some(Box::pin(context.server.turns.take(&context.info.namespace)).await);
                 }
                 if attempts == RETRIES_MAX {
                     return Err(ApiError::Timeout(
@@ -148,12 +151,13 @@ async fn attempt(
     require_definition(&mut review, &tree)?;
     admission::mutate(&mut review, &mut tree, None)?;
     owners::deduplicate_admitted(context, &mut tree);
-    identity.give(context, &mut tree);
+    let now = clock::seconds(context.now);
+    identity.give(context, &mut tree, &now);
     write::prepare_create(&*kind.strategy, context.catalog.gates, &mut tree);
     if !context.empties.had_labels() {
         kind.strategy.inherit_labels(&mut tree);
     }
-    kind.strategy.stamp(Subresource::None, &mut tree, None, &clock::seconds(context.now));
+    kind.strategy.stamp(Subresource::None, &mut tree, None, &now);
     admission::allocate(&mut review, &mut tree, None)?;
     let mut errors = context.validating(kind, || {
         write::validate_create(&*kind.strategy, &context.empties.get().put_back(&tree))
@@ -208,28 +212,56 @@ async fn store(
     mut effects: Effects,
     options: &WriteOptions,
 ) -> ApiResult<Attempt> {
-    OBJECT.check(&tree).map_err(ApiError::too_large)?;
+    let check_size = || OBJECT.check(&tree).map_err(ApiError::too_large);
     if options.dry_run {
+        check_size()?;
         let settled = empties::settled(&kind.schema, Cow::Owned(tree)).into_owned();
         let read = Box::pin(conversion::as_if_stored(&context.server, kind, key, settled));
         return Ok(Attempt::Done(WriteOutcome::Only(read.await?, true)));
     }
     effects.preconditions[0] = Precondition::Absent(key.clone());
-    let name = key.name.to_string();
-    let object = conversion::object(&context.server, kind, key, &tree).await?;
+    let name = key.name.clone();
+    let object = encode(context, kind, key, &tree, check_size).await?;
+    drop(tree);
     let (preconditions, operations) = effects.with(mvcc::Operation::Put(object));
     match propose(context, preconditions, operations).await? {
         ProposalOutcome::Applied(entries, _) => {
             let entry = entries.into_iter().last().expect("one operation, one entry");
-            let entry = conversion::entry(&context.server, kind, &entry).await?;
-            Ok(Attempt::Done(WriteOutcome::Created(entry)))
+            Ok(Attempt::Done(WriteOutcome::Created(in_version(context, kind, entry).await?)))
         }
-        ProposalOutcome::Refused(0) => Ok(Attempt::Taken(name)),
+        ProposalOutcome::Refused(0) => Ok(Attempt::Taken(name.to_string())),
         ProposalOutcome::Refused(_) => Ok(Attempt::Stale),
     }
 }
 
-fn existing(context: &Context, kind: &Kind, entry: &mvcc::Entry) -> ApiResult<Attempt> {
+/// Encodes an object for the store. `check_size` walks the tree, which is needless if the encoding is short.
+pub(super) async fn encode(
+    context: &Context,
+    kind: &Kind,
+    key: Key,
+    tree: &Tree,
+    check_size: impl FnOnce() -> ApiResult<()>,
+) -> ApiResult<mvcc::Object> {
+    if kind.converts || kind.translation.is_some() {
+        check_size()?;
+        return Box::pin(conversion::object(&context.server, kind, key, tree)).await;
+    }
+    let object = context.server.codec.object(kind, key, tree);
+    if !object.as_ref().is_ok_and(|object| object.bytes.len() <= SMALL_BYTES_MAX) {
+        check_size()?;
+    }
+    object
+}
+
+/// A stored object in the version of the request.
+pub(super) async fn in_version(context: &Context, kind: &Kind, entry: Arc<Entry>) -> ApiResult<Arc<Entry>> {
+    if !kind.is_foreign(&entry.object) {
+        return Ok(entry);
+    }
+    Box::pin(conversion::entry(&context.server, kind, &entry)).await
+}
+
+fn existing(context: &Context, kind: &Kind, entry: &Entry) -> ApiResult<Attempt> {
     let name = entry.object.key.name.to_string();
     if context.server.codec.deleted(&entry.object)?.is_some() {
         return Err(ApiError::BeingDeleted { resource: kind.group_resource.clone(), name });
@@ -250,15 +282,16 @@ impl Identity {
     }
 
     /// Sets the object's name, uid and time.
-    fn give(&mut self, context: &Context, tree: &mut Tree) {
+    fn give(&mut self, context: &Context, tree: &mut Tree, now: &str) {
         let prefix = tree::str_at(tree, "metadata.generateName");
         if tree::str_at(tree, "metadata.name").is_empty() && !prefix.is_empty() {
-            let short: String = prefix.chars().take(PREFIX_MAX).collect();
+            let short = prefix.char_indices().nth(PREFIX_MAX).map_or(prefix, |(end, _)| &prefix[..end]);
             let suffix = self.suffix.get_or_insert_with(|| clock::suffix(&context.server.seams, SUFFIX));
-            tree::set(tree, "metadata.name", format!("{short}{suffix}"));
+            let name = [short, suffix.as_str()].concat();
+            tree::set(tree, "metadata.name", name);
         }
         tree::set(tree, "metadata.uid", self.uid.as_str());
-        tree::set(tree, "metadata.creationTimestamp", json!(clock::seconds(context.now)));
+        tree::set(tree, "metadata.creationTimestamp", now);
     }
 }
 

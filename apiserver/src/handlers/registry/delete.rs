@@ -1,9 +1,9 @@
 //! DELETE of one object: preconditions, grace period, finalizers and the response.
 
+use super::create;
 use super::propose::{ProposalOutcome, RETRIES_MAX, propose};
 use super::update::{MODIFIED, namespace_is_finished, stored};
 use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
-use crate::handlers::custom::conversion;
 use crate::resources::catalog::{DEFINITIONS, Kind};
 use crate::resources::clock;
 use crate::resources::encoding::negotiate;
@@ -119,10 +119,12 @@ impl Attempt<'_> {
         let key = &entry.object.key;
         check_preconditions(kind, entry, options)?;
         if context.server.codec.is_lost(&entry.object) {
-            return self.remove_lost().await;
+            return Box::pin(self.remove_lost()).await;
         }
         let old = match context.server.codec.tree(kind, entry, entry.revision) {
-            Err(_) if context.server.codec.is_malformed(&entry.object) => return self.remove_lost().await,
+            Err(_) if context.server.codec.is_malformed(&entry.object) => {
+                return Box::pin(self.remove_lost()).await;
+            }
             old => old?,
         };
         let mut effects = Effects::requiring(Precondition::AtRevision(key.clone(), entry.revision));
@@ -176,7 +178,7 @@ impl Attempt<'_> {
         let operation = if gone {
             mvcc::Operation::Delete(key)
         } else {
-            mvcc::Operation::Put(conversion::object(&self.context.server, self.kind, key, &tree).await?)
+            mvcc::Operation::Put(create::encode(self.context, self.kind, key, &tree, || Ok(())).await?)
         };
         let (preconditions, operations) = effects.with(operation);
         match propose(self.context, preconditions, operations).await? {
@@ -187,7 +189,7 @@ impl Attempt<'_> {
                     crate::resources::storage::codec::set_revision(&mut tree, last);
                     return Ok(Some(DeleteOutcome::Gone(stored, tree)));
                 }
-                let stored = conversion::entry(&self.context.server, self.kind, &stored).await?;
+                let stored = create::in_version(self.context, self.kind, stored).await?;
                 Ok(Some(DeleteOutcome::Waiting(stored)))
             }
             ProposalOutcome::Refused(_) => Ok(None),
@@ -259,8 +261,8 @@ fn check_preconditions(kind: &Kind, entry: &Entry, options: &DeleteOptions) -> A
         );
         return Err(ApiError::conflict(&kind_as_resource(kind), name, text));
     }
-    let have = entry.revision.to_string();
-    if let Some(revision) = options.revision.as_deref().filter(|revision| **revision != have) {
+    let have = entry.revision;
+    if let Some(revision) = options.revision.as_deref().filter(|revision| **revision != have.to_string()) {
         let text = format!(
             "the ResourceVersion in the precondition ({revision}) does not match the ResourceVersion in record ({have}). The object might have been modified"
         );

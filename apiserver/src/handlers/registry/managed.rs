@@ -10,8 +10,9 @@ use crate::resources::request::options::WriteOptions;
 use crate::resources::storage::managed::reset_fields;
 use crate::state::context::Context;
 use kinds::{Subresource, tree};
-use schema::Tree;
 use schema::fields::{self, Set, Version, Write};
+use schema::{Object, Tree};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// Records the field manager that creates an object. An undeleted object keeps those that it had.
@@ -71,11 +72,11 @@ pub(super) fn on_request(
     fields::update_managers(expected.schema, None, wanted, &write);
 }
 
-fn manager(context: &Context, options: &WriteOptions) -> String {
+fn manager<'a>(context: &'a Context, options: &'a WriteOptions) -> Cow<'a, str> {
     if options.field_manager.is_empty() {
-        context.user_agent_manager()
+        context.user_agent_manager().into()
     } else {
-        options.field_manager.clone()
+        Cow::Borrowed(&options.field_manager)
     }
 }
 
@@ -91,7 +92,9 @@ fn record(
         context
             .catalog
             .other_versions(kind)
-            .filter(|other| kind.translation.is_none() || has_managers_of(other, old))
+            .filter(|other| {
+                has_managers_of(other, old) || (kind.translation.is_none() && has_managers_of(other, wanted))
+            })
             .filter_map(|other| {
                 let in_version = |tree| context.translated.in_version(kind, other, tree);
                 let (old, wanted) = (in_version(old), in_version(wanted));
@@ -108,7 +111,7 @@ fn record(
         api_version: &kind.api_version,
         subresource: sub.as_str(),
         time: &clock::seconds(context.now),
-        reset: &reset_fields(kind, sub),
+        reset: reset_fields(kind, sub),
         others: &others,
     };
     fields::update_managers(&kind.schema, old, wanted, &write);
@@ -120,29 +123,31 @@ fn has_managers_of(kind: &Kind, object: &Tree) -> bool {
     managers.any(|manager| tree::str_at(manager, "apiVersion") == kind.api_version)
 }
 
-/// Keeps the old managedFields if the update changes only timestamps in them, so that nothing is written.
-pub(super) fn keep_times(wanted: &mut Tree, old: &Tree) {
-    let same = |key: &str| key == "metadata" || wanted.get(key) == old.get(key);
-    let keys = wanted.as_object().into_iter().chain(old.as_object()).flat_map(|map| map.keys());
-    if !keys.into_iter().all(|key| same(key)) || !same_metadata(&wanted["metadata"], &old["metadata"]) {
-        return;
+/// Keeps the old managedFields if the update changes only timestamps in them, so that nothing is written. Returns whether the objects
+/// are equal now.
+pub(super) fn keep_times(wanted: &mut Tree, old: &Tree) -> bool {
+    let (metadata, before) = (&wanted["metadata"], &old["metadata"]);
+    if !same_except(wanted, old, "metadata") || !same_except(metadata, before, "managedFields") {
+        return false;
     }
-    tree::carry_over(wanted, old, "metadata.managedFields");
+    let (managers, before) = (metadata.get("managedFields"), before.get("managedFields"));
+    if managers == before {
+        return true;
+    }
+    if same_managers(managers.unwrap_or(&Tree::Null), before.unwrap_or(&Tree::Null)) {
+        tree::carry_over(wanted, old, "metadata.managedFields");
+    }
+    wanted["metadata"] == old["metadata"]
 }
 
-fn same_metadata(wanted: &Tree, old: &Tree) -> bool {
-    let keys = wanted.as_object().into_iter().chain(old.as_object()).flat_map(|map| map.keys());
-    keys.into_iter().all(|key| match key.as_str() {
-        "managedFields" => same_managers(&wanted[key], &old[key]),
-        _ => wanted.get(key) == old.get(key),
-    })
+/// Whether two maps are equal apart from one member. It begins with the last one, because most updates change the status.
+fn same_except(one: &Tree, other: &Tree, except: &str) -> bool {
+    let members = |tree| Tree::as_object(tree).into_iter().flat_map(Object::members).rev();
+    let [one, other] = [one, other].map(|tree| members(tree).filter(|(key, _)| key.as_str() != except));
+    one.eq(other)
 }
 
 fn same_managers(wanted: &Tree, old: &Tree) -> bool {
-    let same = |a: &Tree, b: &Tree| {
-        let keys = a.as_object().into_iter().chain(b.as_object()).flat_map(|map| map.keys());
-        keys.into_iter().all(|key| key == "time" || a.get(key) == b.get(key))
-    };
     let (mut wanted, old) = (items(wanted), items(old));
     // Only the order by time can differ, so an entry is compared with those of its manager.
     let mut before: BTreeMap<_, Vec<&Tree>> = BTreeMap::new();
@@ -150,7 +155,9 @@ fn same_managers(wanted: &Tree, old: &Tree) -> bool {
     old.for_each(|entry| before.entry(identity(entry)).or_default().push(entry));
     is_as_long
         && wanted.all(|entry| {
-            before.get(&identity(entry)).is_some_and(|all| all.iter().any(|other| same(entry, other)))
+            before
+                .get(&identity(entry))
+                .is_some_and(|all| all.iter().any(|other| same_except(entry, other, "time")))
         })
 }
 

@@ -12,6 +12,7 @@ use crate::resources::status::{ApiError, ApiResult, Cause};
 use crate::state::context::Context;
 use bytes::Bytes;
 use kinds::Subresource;
+use schema::decode::{CompleteError, Completed};
 use schema::patch::{self, PatchError};
 use schema::{Tree, decode};
 use std::sync::Arc;
@@ -27,13 +28,14 @@ pub(super) async fn patch(
     let patch_type = negotiate::patch_type(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Patch(patch_type))?;
     if patch_type == PatchType::Apply {
-        let written = apply::apply(context, kind, sub, &options, &bytes).await?;
+        let written = Box::pin(apply::apply(context, kind, sub, &options, &bytes)).await?;
         return context.show_written(kind, accepted, &written);
     }
     let patch = Patch::read(patch_type, &bytes)?;
     let written = update::apply(context, kind, sub, &options, |old| {
-        let mut wanted = patch.apply(context, ExpectedKind::of(kind), old, options.validation)?;
-        kind.strategy.default(&mut wanted);
+        let complete = if update::is_read_complete(kind) { old } else { &Tree::Null };
+        let mut wanted = patch.apply(context, ExpectedKind::of(kind), old, complete, options.validation)?;
+        update::set_defaults(context, kind, sub, &options, &mut wanted);
         update::check_name(context, &wanted)?;
         create::check_namespace(context, kind, &mut wanted)?;
         Ok(UpdatedObject::from_patch(wanted, old))
@@ -84,12 +86,14 @@ impl Patch {
         Ok(Self { patch_type, tree, strict })
     }
 
-    /// Applies the patch, then decodes the result like a request body and sets defaults.
+    /// Applies the patch, then decodes the result like a request body and sets defaults. `complete` is `old` if that is conformed
+    /// and has its defaults, so that the parts that the patch does not change are skipped, and else null.
     pub(super) fn apply(
         &self,
         context: &Context,
         expected: ExpectedKind<'_>,
         old: &Tree,
+        complete: &Tree,
         validation: FieldValidation,
     ) -> ApiResult<Tree> {
         let patched = || match self.patch_type {
@@ -107,9 +111,16 @@ impl Patch {
         if expected.schema.custom.is_some() {
             custom::check_identity(expected, &wanted)?;
         }
-        context.empties.note(expected.schema, &wanted);
-        let unknown = self.conform(expected, &mut wanted).map_err(|why| invalid(&shown(), &why))?;
-        schema::default::apply(expected.schema, &mut wanted)?;
+        self.check_type(expected, &wanted).map_err(|why| invalid(&shown(), &why))?;
+        let Completed { unknown, empties } = match decode::complete(expected.schema, &mut wanted, complete) {
+            Ok(completed) => completed,
+            Err(CompleteError::Defaults(error)) => return Err(error.into()),
+            Err(CompleteError::Type(error)) if self.patch_type == PatchType::Strategic => {
+                return Err(invalid(&shown(), &patch::restore_error(error)));
+            }
+            Err(CompleteError::Type(error)) => return Err(invalid(&shown(), &error.to_string())),
+        };
+        context.empties.keep(empties);
         let complaints: Vec<String> = self
             .strict
             .iter()
@@ -126,9 +137,10 @@ impl Patch {
         Ok(wanted)
     }
 
-    fn conform(&self, expected: ExpectedKind<'_>, wanted: &mut Tree) -> Result<Vec<String>, String> {
+    /// Checks that the patch has not made the object one of another kind.
+    fn check_type(&self, expected: ExpectedKind<'_>, wanted: &Tree) -> Result<(), String> {
         if self.patch_type == PatchType::Strategic {
-            return patch::restore(expected.schema, wanted);
+            return Ok(());
         }
         let (version, kind) = decode::type_meta(wanted).map_err(|error| error.to_string())?;
         if expected.schema.custom.is_none()
@@ -138,7 +150,7 @@ impl Patch {
             let (_, short) = version.split_once('/').unwrap_or(("", version));
             return Err(format!("unable to decode {short}, Kind={kind} into {}", expected.kind));
         }
-        decode::conform(expected.schema, wanted).map_err(|error| error.to_string())
+        Ok(())
     }
 }
 

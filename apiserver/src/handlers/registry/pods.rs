@@ -21,21 +21,31 @@ use kinds::core::pod::binding;
 use kinds::core::pod::eviction::{self, Verdict};
 use kinds::{Subresource, field, policy, tree};
 use mvcc::{Entry, Key, Precondition, Revision, View};
-use schema::Tree;
-use std::sync::Arc;
+use schema::{Schema, Tree};
+use std::sync::{Arc, LazyLock};
 
 fn pods(context: &Context) -> ApiResult<&Arc<Kind>> {
     context.catalog.find("", "v1", "pods").ok_or(ApiError::NoSuchResource)
 }
 
+/// The response to a binding or an eviction.
+fn created(accepted: negotiate::Accepted) -> Reply {
+    static STATUS: LazyLock<Tree> = LazyLock::new(
+        || json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
+    );
+    reply::tree(201, negotiate::Accepted { shape: negotiate::Shape::Full, ..accepted }, &STATUS)
+}
+
 /// Binds a pod to a node: `pods/NAME/binding`, or `bindings` with the name in the body.
 pub(super) async fn bind(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> ApiResult<Reply> {
+    static BINDING: LazyLock<Option<&Schema>> = LazyLock::new(|| schema::kind("", "v1", "Binding"));
     let accepted = context.accept_object()?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
-    let schema = schema::kind("", "v1", "Binding").ok_or(ApiError::NoSuchResource)?;
+    let schema = BINDING.ok_or(ApiError::NoSuchResource)?;
     let expected = ExpectedKind { schema, group: "", version: "v1", kind: "Binding" };
     let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
-    super::create::check_namespace(context, pods(context)?, &mut wanted)?;
+    let pods = pods(context)?;
+    super::create::check_namespace(context, pods, &mut wanted)?;
     let name = match context.info.path_name.as_str() {
         "" => tree::str_at(&wanted, "metadata.name").to_owned(),
         name => {
@@ -54,24 +64,25 @@ pub(super) async fn bind(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> A
     let (operation, dry_run) = (Operation::Create, options.dry_run);
     let wanted =
         ask_about(WriteAttributes { context, kind, sub, operation, dry_run, delete: None }, wanted).await?;
-    let key = Key::new("pods", context.namespace(), name.as_str());
+    let key = Key::new(pods.stored_as.clone(), context.namespace(), name.as_str());
     for _ in 0..ATTEMPTS_MAX {
-        if bind_once(context, &key, &wanted, &options).await? {
-            let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-            return Ok(reply::tree(
-                201,
-                negotiate::Accepted { shape: negotiate::Shape::Full, ..accepted },
-                &status,
-            ));
+        if bind_once(context, pods, &key, &wanted, &options).await? {
+            return Ok(created(accepted));
         }
     }
     Err(ApiError::conflict(&GroupResource::new("", "pods/binding"), &name, super::update::MODIFIED))
 }
 
-async fn bind_once(context: &Context, key: &Key, wanted: &Tree, options: &WriteOptions) -> ApiResult<bool> {
-    let kind = pods(context)?;
+async fn bind_once(
+    context: &Context,
+    kind: &Kind,
+    key: &Key,
+    wanted: &Tree,
+    options: &WriteOptions,
+) -> ApiResult<bool> {
     let view = linearizable(context).await?;
     let entry = view.get(key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+    drop(view);
     let mut pod = context.server.codec.tree(kind, &entry, entry.revision)?;
     binding::bind(&mut pod, wanted, context.now)
         .map_err(|text| ApiError::conflict(&GroupResource::new("", "pods/binding"), &key.name, text))?;
@@ -79,6 +90,7 @@ async fn bind_once(context: &Context, key: &Key, wanted: &Tree, options: &WriteO
         return Ok(true);
     }
     let object = context.server.codec.object(kind, key.clone(), &pod)?;
+    drop(pod);
     let preconditions = vec![Precondition::AtRevision(key.clone(), entry.revision)];
     Ok(matches!(
         propose(context, preconditions, vec![mvcc::Operation::Put(object)]).await?,
@@ -113,9 +125,7 @@ pub(super) async fn evict(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> 
     let mut delete = delete_options(&wanted)?;
     delete.dry_run = dry_run;
     evict_key(context, kind, &delete).await?;
-    let status =
-        json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-    Ok(reply::tree(201, negotiate::Accepted { shape: negotiate::Shape::Full, ..accepted }, &status))
+    Ok(created(accepted))
 }
 
 /// The version of the Eviction in the body. The older version v1beta1 is still accepted.

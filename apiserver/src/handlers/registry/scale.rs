@@ -18,13 +18,14 @@ use crate::state::context::Context;
 use bytes::Bytes;
 use kinds::autoscaling::scale;
 use kinds::{Subresource, tree};
-use schema::Tree;
 use schema::fields::apply::scale::{self as managers_of, Replicas};
-use std::sync::Arc;
+use schema::{Schema, Tree};
+use std::sync::{Arc, LazyLock};
 
 fn expected() -> ExpectedKind<'static> {
-    let schema = schema::kind("autoscaling", "v1", "Scale").expect("the schema contains Scale");
-    ExpectedKind { schema, group: "autoscaling", version: "v1", kind: "Scale" }
+    static SCALE: LazyLock<&Schema> =
+        LazyLock::new(|| schema::kind("autoscaling", "v1", "Scale").expect("the schema contains Scale"));
+    ExpectedKind { schema: *SCALE, group: "autoscaling", version: "v1", kind: "Scale" }
 }
 
 /// The scale of a stored object, with its field managers, as the base of an update.
@@ -140,7 +141,8 @@ impl Change {
         match self {
             Self::Apply(config) => config.on_scale(context, expected(), options, current),
             Self::Patch(patch) => {
-                let mut wanted = patch.apply(context, expected(), current, options.validation)?;
+                let mut wanted =
+                    patch.apply(context, expected(), current, &Tree::Null, options.validation)?;
                 managed::on_scale(context, expected(), options, &mut wanted, current);
                 Ok(wanted)
             }
@@ -169,17 +171,11 @@ fn into_parent(
         // The object around the replicas may be new, and have defaults. A read that converts adds those of the stored version.
         schema::default::apply(&kind.schema, &mut parent)?;
     }
-    let managers = |tree: &Tree| tree::at(tree, "metadata.managedFields").cloned();
-    let managers = managers_of::to_parent(
-        managers(old).as_ref(),
-        managers(wanted).as_ref(),
-        &replicas(kind),
-        &versions(context, kind),
-    )
-    .map_err(ApiError::Plain)?;
-    tree::remove(&mut parent, "metadata.managedFields");
-    if !managers.is_null() {
-        tree::set(&mut parent, "metadata.managedFields", managers);
+    let [before, after] = [old, wanted].map(|tree| tree::at(tree, "metadata.managedFields"));
+    let managers = managers_of::to_parent(before, after, &replicas(kind), &versions(context, kind));
+    match managers.map_err(ApiError::Plain)? {
+        Tree::Null => drop(tree::remove(&mut parent, "metadata.managedFields")),
+        managers => tree::set(&mut parent, "metadata.managedFields", managers),
     }
     Ok(parent)
 }

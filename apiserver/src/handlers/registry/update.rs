@@ -1,6 +1,7 @@
 //! PUT, and the part of PATCH after the patch is applied: compares the wanted object with the stored one,
 //! then writes it, does nothing or completes a deletion.
 
+use super::body::ExpectedKind;
 use super::propose::{ProposalOutcome, RETRIES_MAX, linearizable, propose};
 use super::{WriteOutcome, body, create, first_then, managed, owners};
 use crate::handlers::admission::{self, Effects, Operation, Review, WriteAttributes};
@@ -38,7 +39,9 @@ pub(super) async fn update(
     crate::resources::encoding::negotiate::body_format(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Update)?;
     let read = || -> ApiResult<Tree> {
-        let mut wanted = body::decode(context, kind, &bytes, options.validation)?;
+        let mut wanted = body::decode_as(context, ExpectedKind::of(kind), &bytes, options.validation)?.tree;
+        context.empties.note_labels(&wanted);
+        set_defaults(context, kind, sub, &options, &mut wanted);
         create::check_namespace(context, kind, &mut wanted)?;
         context.was_sent(&wanted);
         check_name(context, &wanted)?;
@@ -50,11 +53,43 @@ pub(super) async fn update(
     let creates = sub == Subresource::None && kind.strategy.create_on_update();
     let written = match apply(context, kind, sub, &options, |_| wanted()).await {
         Err(ApiError::NotFound { name, .. }) if creates && name == context.info.path_name => {
-            create_on_update(context, kind, wanted()?, &options).await?
+            Box::pin(create_on_update(context, kind, wanted()?, &options)).await?
         }
         outcome => outcome?,
     };
     context.show_written(kind, accepted, &written)
+}
+
+/// Sets the defaults of a kind. An update of the status keeps the stored spec, so only a mutating webhook or policy would see the
+/// defaults of the spec that was sent.
+pub(super) fn set_defaults(
+    context: &Context,
+    kind: &Arc<Kind>,
+    sub: Subresource,
+    options: &WriteOptions,
+    wanted: &mut Tree,
+) {
+    if sub == Subresource::Status && !attributes(context, kind, sub, options).is_mutated() {
+        kind.strategy.default_status(wanted);
+    } else {
+        kind.strategy.default(wanted);
+    }
+}
+
+/// Whether a stored object is conformed and has the defaults of its schema as it is read, so that a write can skip its unchanged
+/// parts. The conversion of a built-in kind does not promise that.
+pub(super) fn is_read_complete(kind: &Kind) -> bool {
+    kind.custom.is_some() || !kind.converts
+}
+
+fn attributes<'a>(
+    context: &'a Context,
+    kind: &'a Arc<Kind>,
+    sub: Subresource,
+    options: &WriteOptions,
+) -> WriteAttributes<'a> {
+    let (operation, dry_run) = (Operation::Update, options.dry_run);
+    WriteAttributes { context, kind, sub: sub.as_str(), operation, dry_run, delete: None }
 }
 
 /// Creates the object of a PUT if it does not exist and the kind permits that. The user also needs the
@@ -148,7 +183,10 @@ where
     loop {
         let (view, entry) = stored(context, kind, &key).await?;
         let old = context.server.codec.tree(kind, &entry, entry.revision)?;
-        let wanted: UpdatedObject = context.translated.complete(kind, || want(&old)).await?.into();
+        let wanted: UpdatedObject = match kind.translation {
+            None => want(&old)?.into(),
+            Some(_) => Box::pin(context.translated.complete(kind, || want(&old))).await?.into(),
+        };
         let unconditional =
             wanted.patched || matches!(tree::str_at(&wanted.tree, "metadata.resourceVersion"), "" | "0");
         let update = Update { context, kind, sub, options, entry: &entry, old };
@@ -163,7 +201,7 @@ where
         } else if changed {
             return Err(ApiError::conflict(&kind.group_resource, &context.info.path_name, MODIFIED));
         } else if tries.turn.is_none() {
-            tries.turn = Some(context.server.turns.take(&context.info.namespace).await);
+            tries.turn = Some(Box::pin(context.server.turns.take(&context.info.namespace)).await);
         }
         if attempts == RETRIES_MAX {
             return Err(ApiError::conflict(&kind.group_resource, &context.info.path_name, MODIFIED));
@@ -180,7 +218,7 @@ pub(super) async fn stored(context: &Context, kind: &Kind, key: &Key) -> ApiResu
         return Ok((view, entry));
     }
     drop(view);
-    let entry = conversion::entry(&context.server, kind, &entry).await?;
+    let entry = create::in_version(context, kind, entry).await?;
     Ok((linearizable(context).await?, entry))
 }
 
@@ -191,6 +229,16 @@ struct Update<'a> {
     options: &'a WriteOptions,
     entry: &'a Arc<Entry>,
     old: Tree,
+}
+
+/// The result of the pinned phase of admission.
+struct Admitted {
+    /// The object as it will be stored.
+    wanted: Tree,
+    /// The decision of the quotas.
+    charged: ApiResult<()>,
+    /// Whether the object equals the stored one.
+    is_unchanged: bool,
 }
 
 /// The result of one attempt.
@@ -221,12 +269,12 @@ impl Update<'_> {
         let UpdatedObject { tree: mut wanted, patched, has_managers } = wanted;
         let context = self.context;
         self.check_preconditions(&mut wanted, patched)?;
-        if !has_managers {
-            wanted = self.managed(wanted).await?;
+        if !has_managers && self.kind.translation.is_none() {
+            managed::on_update(context, self.kind, self.sub, self.options, &mut wanted, &self.old);
+        } else if !has_managers {
+            wanted = Box::pin(self.managed_by_webhook(wanted)).await;
         }
-        let (operation, dry_run) = (Operation::Update, self.options.dry_run);
-        let sub = self.sub.as_str();
-        let subject = WriteAttributes { context, kind: self.kind, sub, operation, dry_run, delete: None };
+        let subject = attributes(context, self.kind, self.sub, self.options);
         let view = if !subject.is_mutated() {
             view
         } else {
@@ -235,42 +283,30 @@ impl Update<'_> {
             linearizable(context).await?
         };
         let mut effects = Effects::requiring(Precondition::AtRevision(key.clone(), self.entry.revision));
-        let (wanted, charged) = self.admitted(wanted, &view, &mut effects)?;
+        let Admitted { wanted, charged, is_unchanged } = self.admitted(wanted, &view, &mut effects)?;
         drop(view);
         admission::ask_to_validate(subject, &wanted, Some(&self.old), tries).await?;
         charged?;
-        self.store(key, wanted, effects).await
+        self.store(key, wanted, is_unchanged, effects).await
     }
 
-    /// The object with the field managers that the update leaves.
-    async fn managed(&self, mut wanted: Tree) -> ApiResult<Tree> {
-        let record = |wanted: &mut Tree| {
-            managed::on_update(self.context, self.kind, self.sub, self.options, wanted, &self.old);
-        };
-        if self.kind.translation.is_none() {
-            record(&mut wanted);
-            return Ok(wanted);
-        }
+    /// The object with the field managers that the update leaves, if a webhook converts the versions of the kind.
+    async fn managed_by_webhook(&self, mut wanted: Tree) -> Tree {
         let recorded = || {
             let mut wanted = wanted.clone();
-            record(&mut wanted);
+            managed::on_update(self.context, self.kind, self.sub, self.options, &mut wanted, &self.old);
             Ok(wanted)
         };
         let recorded = self.context.translated.complete(self.kind, recorded).await;
         // As in upstream, a webhook that no longer converts to the version of an old manager does not stop updates.
-        Ok(recorded.unwrap_or_else(|_| {
+        recorded.unwrap_or_else(|_| {
             tree::carry_over(&mut wanted, &self.old, "metadata.managedFields");
             wanted
-        }))
+        })
     }
 
-    /// The object as it will be stored, after the pinned phase of admission, and the decision of the quotas.
-    fn admitted(
-        &self,
-        mut wanted: Tree,
-        view: &View,
-        effects: &mut Effects,
-    ) -> ApiResult<(Tree, ApiResult<()>)> {
+    /// Runs the pinned phase of admission.
+    fn admitted(&self, mut wanted: Tree, view: &View, effects: &mut Effects) -> ApiResult<Admitted> {
         let (context, kind) = (self.context, self.kind);
         let (operation, dry_run) = (Operation::Update, self.options.dry_run);
         let mut review = Review::new(context, kind, self.sub, operation, view, dry_run, effects);
@@ -296,11 +332,11 @@ impl Update<'_> {
         admission::validate(&mut review, &wanted, Some(&self.old))?;
         let charged = admission::charge(&mut review, &wanted, Some(&self.old));
         wanted = empties::settled(&kind.schema, Cow::Owned(wanted)).into_owned();
-        managed::keep_times(&mut wanted, &self.old);
+        let is_unchanged = managed::keep_times(&mut wanted, &self.old);
         if self.finishes(&wanted) {
             admission::release(&mut review, &self.old);
         }
-        Ok((wanted, charged))
+        Ok(Admitted { wanted, charged, is_unchanged })
     }
 
     fn check_preconditions(&self, wanted: &mut Tree, patched: bool) -> ApiResult<()> {
@@ -310,15 +346,15 @@ impl Update<'_> {
         if !patched && !uid.is_empty() && uid != &*self.entry.object.uid {
             return Err(other_uid(self.context, self.kind, uid, &self.entry.object.uid));
         }
-        let revision = tree::str_at(wanted, "metadata.resourceVersion").to_owned();
+        let revision = tree::str_at(wanted, "metadata.resourceVersion");
         let (resource, name) = (&self.kind.group_resource, &self.context.info.path_name);
         if !revision.is_empty() {
-            let number = parse_uint(&revision).map_err(ApiError::Plain)?;
+            let number = parse_uint(revision).map_err(ApiError::Plain)?;
             if number != 0 && number != self.entry.revision.0 {
                 return Err(ApiError::conflict(resource, name, MODIFIED));
             }
         }
-        if matches!(revision.as_str(), "" | "0") {
+        if matches!(revision, "" | "0") {
             if !self.kind.strategy.allow_unconditional_update() {
                 return Err(ApiError::invalid(
                     &resource.group,
@@ -337,8 +373,8 @@ impl Update<'_> {
         deletion::finished_by_update(wanted, &self.old) && namespace_is_finished(self.kind, wanted)
     }
 
-    /// Refuses a result that exceeds the limits, or that lacks a part of the stored object without the writer's knowledge.
-    fn check_size(&self, wanted: &Tree) -> ApiResult<()> {
+    /// Refuses a result that lacks a part of the stored object without the writer's knowledge.
+    fn check_is_whole(&self, wanted: &Tree) -> ApiResult<()> {
         if wanted["metadata"]["annotations"].get(TRUNCATED).is_some()
             && self.context.server.codec.is_too_deep(self.entry)
         {
@@ -348,7 +384,12 @@ impl Update<'_> {
                 Excess::Depth(OBJECT.depth)
             )));
         }
-        // An object that is larger since an earlier release can be changed as long as it does not grow.
+        Ok(())
+    }
+
+    /// Refuses a result that exceeds the limits. An object that is larger since an earlier release can be changed as long as it does
+    /// not grow.
+    fn check_size(&self, wanted: &Tree) -> ApiResult<()> {
         OBJECT
             .check(wanted)
             .or_else(|_| OBJECT.max(Size::of(&self.old)).check(wanted))
@@ -371,25 +412,36 @@ impl Update<'_> {
         Ok(codec.stored_tree(&codec.object(kind, key.clone(), &self.old)?)? != codec.stored_tree(stored)?)
     }
 
-    async fn store(&self, key: &Key, wanted: Tree, effects: Effects) -> ApiResult<Outcome> {
-        self.check_size(&wanted)?;
+    async fn store(
+        &self,
+        key: &Key,
+        wanted: Tree,
+        is_unchanged: bool,
+        effects: Effects,
+    ) -> ApiResult<Outcome> {
+        self.check_is_whole(&wanted)?;
         if self.options.dry_run {
+            self.check_size(&wanted)?;
             let read =
                 Box::pin(conversion::as_if_stored(&self.context.server, self.kind, key.clone(), wanted));
             return Ok(Outcome::Written(WriteOutcome::Only(read.await?, false)));
         }
         if self.finishes(&wanted) {
-            return self.finish(key, wanted, effects).await;
+            self.check_size(&wanted)?;
+            return Box::pin(self.finish(key, wanted, effects)).await;
         }
-        if wanted == self.old && !self.is_outdated(key)? {
+        if is_unchanged && !self.is_outdated(key)? {
             return Ok(Outcome::Written(WriteOutcome::Updated(self.entry.clone())));
         }
-        let object = conversion::object(&self.context.server, self.kind, key.clone(), &wanted).await?;
+        let object =
+            create::encode(self.context, self.kind, key.clone(), &wanted, || self.check_size(&wanted))
+                .await?;
+        drop(wanted);
         let (preconditions, operations) = effects.with(mvcc::Operation::Put(object));
         match propose(self.context, preconditions, operations).await? {
             ProposalOutcome::Applied(entries, _) => {
                 let entry = entries.into_iter().last().expect("one entry for each operation");
-                let entry = conversion::entry(&self.context.server, self.kind, &entry).await?;
+                let entry = create::in_version(self.context, self.kind, entry).await?;
                 Ok(Outcome::Written(WriteOutcome::Updated(entry)))
             }
             ProposalOutcome::Refused(refused) => Ok(refused.into()),

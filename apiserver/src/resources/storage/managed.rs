@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use kinds::Subresource;
 use schema::Tree;
 use schema::fields::{self, Set, Write};
+use std::sync::LazyLock;
 
 /// Records a status update of such an object.
 pub(crate) fn record_status(kind: &Kind, manager: &str, now: Timestamp, wanted: &mut Tree, old: &Tree) {
@@ -15,34 +16,39 @@ pub(crate) fn record_status(kind: &Kind, manager: &str, now: Timestamp, wanted: 
         api_version: &kind.api_version,
         subresource: Subresource::Status.as_str(),
         time: &clock::seconds(now),
-        reset: &reset_fields(kind, Subresource::Status),
+        reset: reset_fields(kind, Subresource::Status),
         others: &[],
     };
     fields::update_managers(&kind.schema, Some(old), wanted, &write);
 }
 
 /// The fields that a write through this part of an object resets, so that its manager does not own them.
-pub(crate) fn reset_fields(kind: &Kind, sub: Subresource) -> Set {
-    if kind.custom.is_some() && sub == Subresource::Status {
-        return Set::of_fields(&[&["metadata"], &["spec"]]);
+pub(crate) fn reset_fields(kind: &Kind, sub: Subresource) -> &'static Set {
+    /// A set that is built once.
+    macro_rules! set {
+        ($($path:expr),*) => {{
+            static SET: LazyLock<Set> = LazyLock::new(|| Set::of_fields(&[$(&$path),*]));
+            &*SET
+        }};
     }
     // A custom resource can have the name of a built-in one.
     let plural = if kind.custom.is_some() { "" } else { kind.resource.plural.as_str() };
-    let reset: &[&[&str]] = match (sub, plural) {
-        (Subresource::EphemeralContainers | Subresource::Resize, _) => &[],
+    match (sub, plural) {
+        (Subresource::EphemeralContainers | Subresource::Resize, _) => set![],
         (Subresource::Status, "pods") => {
-            &[&["spec"], &["metadata", "deletionTimestamp"], &["metadata", "ownerReferences"]]
+            set![["spec"], ["metadata", "deletionTimestamp"], ["metadata", "ownerReferences"]]
         }
-        (Subresource::Status, "deployments") => &[&["spec"], &["metadata", "labels"]],
-        (Subresource::Status, "certificatesigningrequests") => &[&["spec"], &["status", "conditions"]],
-        (Subresource::Status, plural) if resets_metadata(plural) => &[&["spec"], &["metadata"]],
-        (Subresource::Status, _) => &[&["spec"]],
-        (_, "certificatesigningrequests") if sub == Subresource::None => &[&["spec"], &["status"]],
-        (_, "certificatesigningrequests") => &[&["spec"], &["status", "certificate"]],
-        _ if kind.subresource("status").is_some() => &[&["status"]],
-        _ => &[],
-    };
-    Set::of_fields(reset)
+        (Subresource::Status, "deployments") => set![["spec"], ["metadata", "labels"]],
+        (Subresource::Status, "certificatesigningrequests") => set![["spec"], ["status", "conditions"]],
+        (Subresource::Status, _) if kind.custom.is_some() || resets_metadata(plural) => {
+            set![["spec"], ["metadata"]]
+        }
+        (Subresource::Status, _) => set![["spec"]],
+        (Subresource::None, "certificatesigningrequests") => set![["spec"], ["status"]],
+        (_, "certificatesigningrequests") => set![["spec"], ["status", "certificate"]],
+        _ if kind.subresource("status").is_some() => set![["status"]],
+        _ => set![],
+    }
 }
 
 /// Resources whose metadata a status update cannot change at all.

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `sigs.k8s.io/structured-merge-diff/v6/typed`.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
@@ -20,10 +21,43 @@ struct Findings {
     identities: Budget,
 }
 
+/// The place of a value. It becomes text only for an error.
+struct Place<'a> {
+    /// The place above, and the step from there. The root has none.
+    way: Option<(&'a Place<'a>, Step<'a>)>,
+    text: OnceCell<String>,
+}
+
+#[derive(Clone, Copy)]
+enum Step<'a> {
+    Key(&'a str),
+    Index(usize),
+    Element(&'a str),
+}
+
+impl<'a> Place<'a> {
+    fn below(&'a self, step: Step<'a>) -> Self {
+        Self { way: Some((self, step)), text: OnceCell::new() }
+    }
+
+    fn text(&self) -> String {
+        let Some((above, step)) = self.way else { return String::new() };
+        let text = self.text.get_or_init(|| {
+            let above = above.text();
+            budget::path(match step {
+                Step::Key(key) => format!("{above}.{key}"),
+                Step::Index(index) => format!("{above}[{index}]"),
+                Step::Element(name) => above + &element::describe(name),
+            })
+        });
+        text.clone()
+    }
+}
+
 /// Checks a configuration. The error has upstream's message.
 pub(super) fn check(schema: &Schema, config: &Tree) -> Result<(), String> {
     let mut findings = Findings { list: Vec::new(), identities: Budget::new(DOCUMENT) };
-    value(schema, config, "", &mut findings);
+    value(schema, config, &Place { way: None, text: OnceCell::new() }, &mut findings);
     findings
         .identities
         .spend(0, 0)
@@ -40,7 +74,7 @@ pub(super) fn check(schema: &Schema, config: &Tree) -> Result<(), String> {
     }
 }
 
-fn value(schema: &Schema, tree: &Tree, path: &str, findings: &mut Findings) {
+fn value(schema: &Schema, tree: &Tree, path: &Place<'_>, findings: &mut Findings) {
     if tree.is_null() || findings.list.len() >= FINDINGS_MAX || findings.identities.spend(0, 0).is_err() {
         return;
     }
@@ -70,13 +104,13 @@ fn value(schema: &Schema, tree: &Tree, path: &str, findings: &mut Findings) {
         (Shape::Struct(_) | Shape::Map(_), _) => format!("expected map, got &{{{}}}", go_value(tree)),
         (Shape::List(_), _) => format!("expected list, got &{{{}}}", go_value(tree)),
     };
-    findings.list.push((path.to_owned(), wrong));
+    findings.list.push((path.text(), wrong));
 }
 
 /// Checks the members of an object. It stops at the first unknown field, as upstream does.
-fn members(schema: &Schema, tree: &Tree, path: &str, findings: &mut Findings) {
+fn members(schema: &Schema, tree: &Tree, path: &Place<'_>, findings: &mut Findings) {
     for (key, member) in tree.as_object().into_iter().flatten() {
-        let path = budget::path(format!("{path}.{key}"));
+        let path = path.below(Step::Key(key));
         match &schema.shape {
             Shape::Map(map) => value(&map.value, member, &path, findings),
             Shape::Struct(inner) => match inner.field(key) {
@@ -84,7 +118,7 @@ fn members(schema: &Schema, tree: &Tree, path: &str, findings: &mut Findings) {
                 // An object without properties has a free form. Its content is pruned later.
                 None if inner.preserve_unknown || inner.fields.is_empty() => {}
                 None => {
-                    findings.list.push((path, "field not declared in schema".to_owned()));
+                    findings.list.push((path.text(), "field not declared in schema".to_owned()));
                     return;
                 }
             },
@@ -93,27 +127,29 @@ fn members(schema: &Schema, tree: &Tree, path: &str, findings: &mut Findings) {
     }
 }
 
-fn list_items(list: &List, items: &[Tree], path: &str, findings: &mut Findings) {
+fn list_items(list: &List, items: &[Tree], path: &Place<'_>, findings: &mut Findings) {
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
-        let place = match (&list.kind, element::item(list, item)) {
-            (ListKind::Atomic, _) => format!("[{index}]"),
-            (kind, None) => {
-                findings
-                    .list
-                    .push((path.to_owned(), format!("element {index}: {}", no_identity(kind, item))));
-                return;
-            }
-            (_, Some(name)) if findings.identities.spend(0, name.len()).is_err() => return,
-            (_, Some(name)) => {
-                let shown = element::describe(&name);
-                if !seen.insert(name) && findings.list.len() < FINDINGS_MAX {
-                    findings.list.push((path.to_owned(), format!("duplicate entries for key {shown}")));
-                }
-                shown
-            }
+        if list.kind == ListKind::Atomic {
+            value(&list.item, item, &path.below(Step::Index(index)), findings);
+            continue;
+        }
+        let Some(name) = element::item(list, item) else {
+            findings.list.push((path.text(), format!("element {index}: {}", no_identity(&list.kind, item))));
+            return;
         };
-        value(&list.item, item, &budget::path(format!("{path}{place}")), findings);
+        if findings.identities.spend(0, name.len()).is_err() {
+            return;
+        }
+        if seen.contains(&name) && findings.list.len() < FINDINGS_MAX {
+            findings
+                .list
+                .push((path.text(), format!("duplicate entries for key {}", element::describe(&name))));
+        }
+        value(&list.item, item, &path.below(Step::Element(&name)), findings);
+        if index + 1 < items.len() {
+            seen.insert(name);
+        }
     }
 }
 

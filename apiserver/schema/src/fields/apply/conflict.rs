@@ -2,16 +2,16 @@
 
 use std::fmt;
 
-use super::super::managers::{Manager, Operation};
+use super::super::record::{Manager, Operation};
 use super::super::set::Set;
 use crate::go::quote;
 
 /// Number of conflicts that an error lists.
 const LISTED_MAX: usize = 1000;
 
-/// The fields that other managers own with other values.
+/// The other managers, each with the fields that it owns with other values.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Conflicts(Vec<(Manager, Set)>);
+pub struct Conflicts(Vec<Manager>);
 
 /// A field that another manager owns with another value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,23 +31,23 @@ impl Conflict {
 
 impl Conflicts {
     /// The conflicts for the owned fields of some managers, if there are any.
-    pub(super) fn of(mut owned: Vec<(Manager, Set)>) -> Option<Self> {
-        owned.retain(|(_, set)| !set.is_empty());
-        owned.sort_by(|(a, _), (b, _)| identity(a).cmp(&identity(b)));
+    pub(super) fn of(mut owned: Vec<Manager>) -> Option<Self> {
+        owned.retain(|manager| !manager.fields.is_empty());
+        owned.sort_by(|a, b| identity(a).cmp(&identity(b)));
         (!owned.is_empty()).then_some(Self(owned))
     }
 
     /// The conflicts about other fields than these, if there are any.
     pub(super) fn without(mut self, fields: &Set) -> Option<Self> {
-        self.0.iter_mut().for_each(|(_, set)| set.subtract(fields));
+        self.0.iter_mut().for_each(|manager| manager.fields = manager.fields.difference(fields));
         Self::of(self.0)
     }
 
     /// Returns the first conflicts.
     pub fn listed(&self) -> Vec<Conflict> {
         let mut listed = Vec::new();
-        for (manager, set) in self.0.iter().take(LISTED_MAX) {
-            let fields = set.described(LISTED_MAX - listed.len());
+        for manager in self.0.iter().take(LISTED_MAX) {
+            let fields = manager.fields.described(LISTED_MAX - listed.len());
             listed.extend(fields.into_iter().map(|field| Conflict { manager: called(manager), field }));
         }
         listed
@@ -72,7 +72,8 @@ fn called(manager: &Manager) -> String {
 /// Prints the message of the failed apply.
 impl fmt::Display for Conflicts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (listed, count) = (self.listed(), self.0.iter().map(|(_, set)| set.count()).sum::<usize>());
+        let (listed, count) =
+            (self.listed(), self.0.iter().map(|manager| manager.fields.count()).sum::<usize>());
         if let [conflict] = &listed[..] {
             return write!(f, "Apply failed with 1 conflict: {}: {}", conflict.message(), conflict.field);
         }

@@ -4,9 +4,9 @@
 //! annotation is updated with each server-side apply, so that both can be used alternately. Other managers are not
 //! affected.
 
-use super::super::compare::compare;
+use super::super::compare::changes;
 use super::super::of;
-use super::super::set::Set;
+use super::super::set::{Level, Set};
 use super::check;
 use super::{ApplyError, Conflicts};
 use crate::node::Schema;
@@ -44,13 +44,7 @@ fn last_applied_fields(schema: &Schema, live: &Tree, api_version: &str) -> Optio
     }
     check::check(schema, &last).ok()?;
     check::check(schema, live).ok()?;
-    let changed = compare(schema, &last, live);
-    Some(
-        of(schema, &last)
-            .difference(&changed.modified)
-            .difference(&changed.added)
-            .difference(&changed.removed),
-    )
+    Some(of(schema, &last).difference(&changes(schema, &last, live, Level::NONE)))
 }
 
 fn annotation(object: &Tree) -> Option<&str> {

@@ -9,85 +9,158 @@
 //!
 //! Upstream: `sigs.k8s.io/structured-merge-diff/v6/typed`.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::element;
+use super::super::set::{Level, Set};
 use super::super::shape::{self, Form};
 use crate::node::{List, Schema};
 use crate::{Object, Tree};
 
-/// Merges `config` into `live`. Both conform to `schema`.
-pub(super) fn merge(schema: &Schema, live: &Tree, config: &Tree) -> Tree {
-    value(schema, Some(live), Some(config), None).unwrap_or_default()
+/// The result of a merge.
+pub(super) struct Merged<'a> {
+    /// The object. It shares all maps with the live one that the configuration does not change.
+    pub(super) object: Cow<'a, Tree>,
+    /// Whether the configuration has a hollow field: `null` or `{}` where the object has a list with identities. Pruning can empty
+    /// that list, and then removes the field although it was applied.
+    pub(super) has_hollows: bool,
 }
 
-fn value(schema: &Schema, live: Option<&Tree>, config: Option<&Tree>, atomic: Option<bool>) -> Option<Tree> {
-    let shown = config.filter(|tree| !tree.is_null()).or(live).or(config)?;
-    let whole = || config.or(live).cloned();
-    match shape::form(schema, shown, atomic) {
-        Form::Leaf => whole(),
-        Form::Map => {
-            let object =
-                |tree: Option<&'_ Tree>| tree.and_then(Tree::as_object).is_some_and(|map| !map.is_empty());
-            if !object(live) && !object(config) {
-                return whole();
+/// Merges `config`, which has passed the check, into `live`. The fields in `reset` do not count as hollow.
+pub(super) fn merge<'a>(schema: &Schema, live: &'a Tree, config: &'a Tree, reset: &Set) -> Merged<'a> {
+    let mut merger = Merger { has_hollows: false };
+    let object = merger.value(schema, Some(live), config, None, reset.level()).unwrap_or_default();
+    Merged { object, has_hollows: merger.has_hollows }
+}
+
+struct Merger {
+    has_hollows: bool,
+}
+
+impl Merger {
+    /// Returns the merged value, or `None` if nothing of it remains.
+    fn value<'a>(
+        &mut self,
+        schema: &Schema,
+        live: Option<&'a Tree>,
+        config: &'a Tree,
+        atomic: Option<bool>,
+        reset: Level<'_>,
+    ) -> Option<Cow<'a, Tree>> {
+        let whole = Some(Cow::Borrowed(config));
+        let Some(live) = live else { return whole };
+        match shape::form(schema, if config.is_null() { live } else { config }, atomic) {
+            Form::Leaf => whole,
+            Form::Map => {
+                let [mine, theirs] =
+                    [live, config].map(|tree| tree.as_object().filter(|map| !map.is_empty()));
+                let Some(mine) = mine else { return whole };
+                let Some(theirs) = theirs else {
+                    self.has_hollows |= !is_solid(schema, live, atomic);
+                    return Some(Cow::Borrowed(live));
+                };
+                match self.objects(schema, mine, theirs, reset) {
+                    None => Some(Cow::Borrowed(live)),
+                    Some(merged) => (!merged.is_empty()).then_some(Cow::Owned(Tree::Object(merged))),
+                }
             }
-            let none = Object::new();
-            let [live, config] = [live, config].map(|tree| tree.and_then(Tree::as_object).unwrap_or(&none));
-            let merged = objects(schema, live, config);
-            (!merged.is_empty()).then_some(Tree::Object(merged))
-        }
-        Form::List(list) => {
-            let [live_items, config_items] =
-                [live, config].map(|tree| tree.and_then(Tree::as_array).map_or(&[][..], Vec::as_slice));
-            if live_items.is_empty() && config_items.is_empty() {
-                return whole();
+            Form::List(list) => {
+                let [mine, theirs] =
+                    [live, config].map(|tree| tree.as_array().map_or(&[][..], Vec::as_slice));
+                if mine.is_empty() {
+                    return whole;
+                }
+                self.has_hollows |= config.is_null();
+                let merged = self.lists(list, mine, theirs);
+                (!merged.is_empty()).then_some(Cow::Owned(Tree::Array(merged)))
             }
-            let merged = lists(list, live_items, config_items);
-            (!merged.is_empty()).then_some(Tree::Array(merged))
         }
+    }
+
+    /// Merges two objects. Keys that are only in `live` remain. Returns `None` if `live` does not change.
+    fn objects(
+        &mut self,
+        schema: &Schema,
+        live: &Object,
+        config: &Object,
+        reset: Level<'_>,
+    ) -> Option<Object> {
+        let mut merged = None;
+        for (key, theirs) in config.members() {
+            let (mine, reset, had_hollows) = (live.get_key(key), reset.field(key), self.has_hollows);
+            if mine == Some(theirs) {
+                continue;
+            }
+            let (child, atomic) = shape::member(schema, key);
+            match self.value(child, mine, theirs, atomic, reset.below) {
+                Some(value) if mine == Some(&*value) => {}
+                Some(value) => {
+                    drop(merged.get_or_insert_with(|| live.clone()).put(key.clone(), value.into_owned()))
+                }
+                None => drop(merged.get_or_insert_with(|| live.clone()).remove(key)),
+            }
+            if reset.is_member() {
+                self.has_hollows = had_hollows;
+            }
+        }
+        merged
+    }
+
+    /// Merges two lists. Items without an identity cannot be merged and are left out.
+    fn lists(&mut self, list: &List, live: &[Tree], config: &[Tree]) -> Vec<Tree> {
+        let (mut live_text, mut config_text) = (String::new(), String::new());
+        let live = element::named(list, live, &mut live_text);
+        let config = element::named(list, config, &mut config_text);
+        let mut both = |live: Option<&Tree>, config: &Tree| {
+            self.value(&list.item, live, config, None, Level::NONE).map(Cow::into_owned)
+        };
+        if live.len() == config.len() && live.iter().zip(&config).all(|(mine, theirs)| mine.0 == theirs.0) {
+            return live
+                .iter()
+                .zip(&config)
+                .filter_map(|(mine, theirs)| both(Some(mine.1), theirs.1))
+                .collect();
+        }
+        interleave(&live, &config, &mut both)
     }
 }
 
-/// Merges two objects. Keys that are only in `live` remain.
-fn objects(schema: &Schema, live: &Object, config: &Object) -> Object {
-    let kept = live.iter().filter(|(key, _)| !config.contains_key(key));
-    let mut merged = values::object(kept.map(|(key, value)| (key.clone(), value.clone())));
-    for (key, theirs) in config {
-        let (child, atomic) = shape::member(schema, key);
-        if let Some(value) = value(child, live.get(key), Some(theirs), atomic) {
-            merged.insert(key.clone(), value);
-        }
+/// Returns whether each part of a value has a path, whatever is removed from it.
+fn is_solid(schema: &Schema, tree: &Tree, atomic: Option<bool>) -> bool {
+    match (shape::form(schema, tree, atomic), tree) {
+        (Form::Leaf, _) => true,
+        (Form::Map, Tree::Object(object)) => object.iter().all(|(key, value)| {
+            let (child, atomic) = shape::member(schema, key);
+            is_solid(child, value, atomic)
+        }),
+        _ => false,
     }
-    merged
-}
-
-/// Returns the items with their identities. Items without an identity cannot be merged and are left out.
-fn named<'a>(list: &List, items: &'a [Tree]) -> Vec<(Box<str>, &'a Tree)> {
-    items.iter().filter_map(|item| Some((element::item(list, item)?, item))).collect()
 }
 
 /// Returns the items of a list by identity. An identity that occurs several times is replaced instead of merged,
 /// because it is not clear which item would be meant.
-fn by_name<'a>(items: &'a [(Box<str>, &'a Tree)]) -> BTreeMap<&'a str, &'a Tree> {
+fn by_name<'a>(items: &[(&'a str, &'a Tree)]) -> BTreeMap<&'a str, &'a Tree> {
     static SEVERAL: Tree = Tree::Null;
     let mut names = BTreeMap::new();
     for (name, item) in items {
-        names.entry(&**name).and_modify(|item| *item = &SEVERAL).or_insert(*item);
+        names.entry(*name).and_modify(|item| *item = &SEVERAL).or_insert(*item);
     }
     names
 }
 
-fn lists(list: &List, live: &[Tree], config: &[Tree]) -> Vec<Tree> {
-    let (live, config) = (named(list, live), named(list, config));
-    let (live_by_name, config_by_name) = (by_name(&live), by_name(&config));
+/// Merges lists with different items, or with items in a different order.
+fn interleave(
+    live: &[(&str, &Tree)],
+    config: &[(&str, &Tree)],
+    merge: &mut dyn FnMut(Option<&Tree>, &Tree) -> Option<Tree>,
+) -> Vec<Tree> {
+    let (live_by_name, config_by_name) = (by_name(live), by_name(config));
     let mut shared = config.iter().map(|(name, _)| &**name).filter(|name| live_by_name.contains_key(name));
     let mut next_shared = shared.next();
     let mut taken: BTreeSet<&str> = BTreeSet::new();
     let mut merged = Vec::with_capacity(live.len().max(config.len()));
-    let both = |name: &str| {
-        value(&list.item, live_by_name.get(name).copied(), config_by_name.get(name).copied(), None)
-    };
+    let mut both = |name: &str| merge(live_by_name.get(name).copied(), config_by_name[name]);
     let (mut left, mut right) = (live.iter().peekable(), config.iter().peekable());
     loop {
         let (mine, theirs) = (left.peek().map(|(name, _)| &**name), right.peek().map(|(name, _)| &**name));
@@ -136,6 +209,10 @@ mod tests {
     use super::*;
     use json_tree::json;
 
+    fn merged(schema: &Schema, live: &Tree, config: &Tree) -> Tree {
+        merge(schema, live, config, &Set::default()).object.into_owned()
+    }
+
     /// Finalizers are a set. Each letter is an item.
     fn check(live: &str, config: &str, expected: &str) {
         let schema = crate::kind("", "v1", "ConfigMap").expect("a built-in kind");
@@ -143,7 +220,7 @@ mod tests {
             let items: Vec<&str> = letters.split_whitespace().collect();
             json!({"metadata": {"finalizers": items}})
         };
-        assert_eq!(merge(schema, &object(live), &object(config)), object(expected), "{live} | {config}");
+        assert_eq!(merged(schema, &object(live), &object(config)), object(expected), "{live} | {config}");
     }
 
     #[test]
@@ -164,7 +241,7 @@ mod tests {
     fn nulls_replace_leaves_and_leave_maps_alone() {
         let check = |live: Tree, config: Tree, expected: Tree| {
             let schema = crate::kind("", "v1", "Pod").expect("a built-in kind");
-            assert_eq!(merge(schema, &live, &config), expected);
+            assert_eq!(merged(schema, &live, &config), expected);
         };
         let labels = |value: Tree| json!({"metadata": {"labels": value}});
         check(labels(json!({"a": "1"})), labels(json!(null)), labels(json!({"a": "1"})));

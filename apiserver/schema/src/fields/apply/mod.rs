@@ -20,14 +20,14 @@ mod overlay;
 mod prune;
 pub mod scale;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::compare::compare;
-use super::managers::{
-    Manager, Operation, decode_managers, encode_managers, never_owned, put_managers, take_managers,
-};
-use super::of;
-use super::set::Set;
+use super::compare::{changes, reset_in_other_version};
+use super::extract;
+use super::managers::{never_owned, put_managers_if_any, take_managers};
+use super::record::{self, Head, Operation, Record};
+use super::set::{GAINED, MEMBER, Set};
 use crate::node::Schema;
 use crate::{Object, Tree, decode};
 pub use conflict::{Conflict, Conflicts};
@@ -61,6 +61,8 @@ pub struct Apply<'a, 's> {
     pub reset: &'a Set,
     /// Converts the object to other versions.
     pub convert: Convert<'a, 's>,
+    /// Whether the live object is known to be conformed, so that only the changed parts of the result have to be.
+    pub is_conformed: bool,
 }
 
 /// The result of an apply.
@@ -94,38 +96,38 @@ pub fn apply(
     apply: &Apply<'_, '_>,
 ) -> Result<Applied, ApplyError> {
     check_kind(config, apply)?;
-    let config = normal(config);
+    let config = if has_doubles(config) { Cow::Owned(normal(config)) } else { Cow::Borrowed(config) };
     let mut bare = live.clone();
-    let managers = match take_managers(&mut bare) {
-        None | Some(Tree::Null) => Vec::new(),
-        Some(managers) => decode_managers(&managers)
-            .map_err(|why| ApplyError::Malformed(format!("failed to decode managed fields: {why}")))?,
-    };
-    let attempt = Attempt { schema, live: &bare, config: &config, apply };
-    let managers = if managers.is_empty() { attempt.before_first() } else { managers };
-    let outcome = match attempt.run(&managers, apply.force) {
+    let stored = take_managers(&mut bare).unwrap_or_default();
+    let Apply { group, version, .. } = *apply;
+    let api_version = if group.is_empty() { version.to_owned() } else { [group, "/", version].concat() };
+    let attempt =
+        Attempt { schema, live: &bare, stored: &stored, config: &config, apply, api_version: &api_version };
+    let (merged, managers) = match attempt.run(apply.force) {
         Err(ApplyError::Conflicts(conflicts)) if apply.manager == kubectl::MANAGER => {
-            kubectl::left_over(schema, &bare, &attempt.api_version(), conflicts)?;
-            attempt.run(&managers, true)
+            kubectl::left_over(schema, &bare, &api_version, conflicts)?;
+            attempt.run(true)?
         }
-        outcome => outcome,
+        outcome => outcome?,
     };
-    let (merged, managers) = outcome?;
-    let called = attempt.called();
     let changed = merged.is_some();
-    let mut object = merged.unwrap_or(bare);
-    if changed {
-        decode::conform(schema, &mut object).map_err(|why| {
-            ApplyError::Malformed(format!("failed to convert new typed object ({called}) to object: {why}"))
-        })?;
-    }
+    let mut object = match merged {
+        Some(mut object) => {
+            let known = if apply.is_conformed { &bare } else { &Tree::Null };
+            decode::conform_changes(schema, &mut object, known).map_err(|why| {
+                let called = attempt.called();
+                ApplyError::Malformed(format!(
+                    "failed to convert new typed object ({called}) to object: {why}"
+                ))
+            })?;
+            object
+        }
+        None => bare,
+    };
     if apply.manager == kubectl::MANAGER {
         kubectl::follow(&mut object, &config);
     }
-    let encoded = encode_managers(managers);
-    if !encoded.is_null() {
-        put_managers(&mut object, encoded);
-    }
+    put_managers_if_any(&mut object, managers);
     Ok(Applied { object, changed })
 }
 
@@ -145,6 +147,14 @@ fn check_kind(config: &Tree, apply: &Apply<'_, '_>) -> Result<(), ApplyError> {
         return Ok(());
     }
     Err(ApplyError::Unfit(format!("invalid object type: {group}/{version}, Kind={kind}")))
+}
+
+fn has_doubles(tree: &Tree) -> bool {
+    match tree {
+        Tree::Object(object) => object.values().any(has_doubles),
+        Tree::Array(items) => items.iter().any(has_doubles),
+        other => other.is_f64(),
+    }
 }
 
 /// Converts a configuration to its typed form, in which `2.0` is the number 2.
@@ -167,139 +177,124 @@ fn normal(tree: &Tree) -> Tree {
 
 struct Attempt<'a, 's> {
     schema: &'a Schema,
+    /// The live object without its managers.
     live: &'a Tree,
+    /// Its managers.
+    stored: &'a Tree,
     config: &'a Tree,
     apply: &'a Apply<'a, 's>,
+    /// The `group/version` of the request.
+    api_version: &'a str,
 }
 
-impl Attempt<'_, '_> {
+impl<'a> Attempt<'a, '_> {
     /// Returns the new object if values have changed, and the new managers.
-    fn run(&self, managers: &[Manager], force: bool) -> Result<(Option<Tree>, Vec<Manager>), ApplyError> {
-        let given = self.config.pointer("/metadata/managedFields");
-        if given.is_some_and(Tree::is_array) {
+    fn run(&self, force: bool) -> Result<(Option<Tree>, Tree), ApplyError> {
+        let mut managers = record::decode(self.stored)
+            .map_err(|why| ApplyError::Malformed(format!("failed to decode managed fields: {why}")))?;
+        if self.config["metadata"]["managedFields"].is_array() {
             return Err(ApplyError::Unfit("metadata.managedFields must be nil".to_owned()));
         }
         check::check(self.schema, self.config).map_err(|why| {
             ApplyError::Malformed(format!("failed to create typed patch object ({}): {why}", self.called()))
         })?;
-        let mut managers = self.reconciled(managers);
-        let last = managers.iter().position(|manager| manager.is_same(&self.applier(Set::default())));
-        let last = last.map(|at| managers.remove(at));
-        let mut applier = self.applier(of(self.schema, self.config).recursive_difference(self.apply.reset));
-        let mut merged = merge::merge(self.schema, self.live, self.config);
-        managers.push(applier.clone());
-        if let Some(last) = &last {
-            let version = self.api_version();
-            merged = prune::prune(self.schema, merged, &version, last, &managers, self.apply.convert);
+        if managers.is_empty() {
+            managers.extend(self.before_first());
         }
-        managers.pop();
+        self.reconcile(&mut managers);
+        let head = self.head(self.apply.manager, Operation::Apply);
+        let last = managers.iter().position(|manager| manager.head().is_same(&head));
+        let mut last = last.map(|at| managers.remove(at));
+        let applied = extract::outside(self.schema, self.config, self.apply.reset);
+        let merge::Merged { object: mut merged, has_hollows } =
+            merge::merge(self.schema, self.live, self.config, self.apply.reset);
+        if let Some(last) = &mut last {
+            // Most applies repeat all fields of the previous one. Only a conversion or a hollow field could then lose one of them.
+            let is_converted = |manager: &Record<'_>| manager.head().api_version != self.api_version;
+            let converts = is_converted(last) || managers.iter().any(is_converted);
+            if converts || has_hollows || last.fields().exceeds(MEMBER, &applied) {
+                merged = Cow::Owned(self.pruned(merged.into_owned(), last, &mut managers, &applied));
+            }
+        }
         self.settle(&mut managers, &merged, force)?;
-        applier.fields = applier.fields.difference(never_owned());
-        let changed = merged != *self.live;
-        applier.time =
-            if changed { Some(self.apply.time.to_owned()) } else { last.and_then(|last| last.time) };
-        if !applier.fields.is_empty() {
-            managers.push(applier);
+        let changed = *merged != *self.live;
+        let mut applier = last.unwrap_or_else(|| Record::new(Head { time: None, ..head }, Set::default()));
+        applier.set_head(if changed { head } else { Head { time: applier.head().time, ..head } });
+        applier.set_text(Set::default().text_after(&applied, never_owned()));
+        managers.push(applier);
+        Ok((changed.then(|| merged.into_owned()), record::encode(managers)))
+    }
+
+    /// Removes the fields that the manager no longer applies, and that no other manager owns.
+    fn pruned(&self, merged: Tree, last: &mut Record<'_>, others: &mut [Record<'_>], applied: &Set) -> Tree {
+        let mut owned = BTreeMap::from([(self.api_version, vec![applied.clone()])]);
+        for other in others {
+            owned.entry(other.head().api_version).or_default().push(other.fields().clone());
         }
-        Ok((changed.then_some(merged), managers))
+        let owned = owned.into_iter().map(|(version, sets)| (version, Set::union_of(sets))).collect();
+        let steps =
+            prune::Steps { schema: self.schema, version: self.api_version, convert: self.apply.convert };
+        steps.prune(merged, last.head().api_version, last.fields(), owned)
     }
 
     /// Removes the changed fields from the other managers, or returns a conflict. Fields that no longer exist lose
     /// their owners in any case.
-    fn settle(&self, managers: &mut Vec<Manager>, merged: &Tree, force: bool) -> Result<(), ApplyError> {
-        let mut comparisons: Vec<(String, super::Comparison)> = Vec::new();
-        let mut contested: Vec<(Manager, Set)> = Vec::new();
-        let mut kept: Vec<Manager> = Vec::with_capacity(managers.len());
-        for mut manager in std::mem::take(managers) {
-            let at = match comparisons.iter().position(|(version, _)| *version == manager.api_version) {
-                Some(at) => at,
-                None => {
-                    // A manager for a version that no longer exists loses its fields.
-                    let Some((schema, live)) = self.in_version(self.live, &manager.api_version) else {
-                        continue;
-                    };
-                    let Some((_, new)) = self.in_version(merged, &manager.api_version) else { continue };
-                    let changes = compare(schema, &live, &new);
-                    let changes = if manager.api_version == self.api_version() {
-                        changes.without(self.apply.reset)
-                    } else {
-                        changes.without_in_other_version(schema, self.apply.subresource, self.apply.reset)
-                    };
-                    comparisons.push((manager.api_version.clone(), changes));
-                    comparisons.len() - 1
-                }
-            };
-            let changes = &comparisons[at].1;
-            let conflict = manager
-                .fields
-                .intersection(&changes.modified)
-                .union(&manager.fields.intersection(&changes.added));
-            manager.fields = manager.fields.difference(&conflict).difference(&changes.removed);
-            if !conflict.is_empty() {
-                contested.push((manager.clone(), conflict));
+    fn settle(&self, managers: &mut Vec<Record<'a>>, merged: &Tree, force: bool) -> Result<(), ApplyError> {
+        let mut versions: BTreeMap<&str, Option<Set>> = BTreeMap::new();
+        let mut contested = Vec::new();
+        managers.retain_mut(|manager| {
+            let head = manager.head();
+            let changes =
+                versions.entry(head.api_version).or_insert_with(|| self.changes(merged, head.api_version));
+            // A manager for a version that no longer exists loses its fields.
+            let Some(changes) = changes else { return false };
+            if !force && manager.fields().meets(changes) {
+                contested.push(head.with(manager.fields().marked_in(changes, GAINED)));
             }
-            if !manager.fields.is_empty() {
-                kept.push(manager);
-            }
+            manager.lose(changes);
+            true
+        });
+        Conflicts::of(contested).map_or(Ok(()), |conflicts| Err(ApplyError::Conflicts(conflicts)))
+    }
+
+    /// Returns what the apply changes in one version.
+    fn changes(&self, merged: &Tree, version: &str) -> Option<Set> {
+        let Apply { subresource, reset, convert, .. } = *self.apply;
+        if version == self.api_version {
+            return Some(changes(self.schema, self.live, merged, reset.level()));
         }
-        if !force && let Some(conflicts) = Conflicts::of(contested) {
-            return Err(ApplyError::Conflicts(conflicts));
-        }
-        *managers = kept;
-        Ok(())
+        let (schema, live) = convert(self.live, self.api_version, version)?;
+        let (_, new) = convert(merged, self.api_version, version)?;
+        Some(changes(schema, &live, &new, reset_in_other_version(schema, subresource, reset)))
     }
 
     /// Replaces paths inside of values that the current schema treats as atomic. Leaves out managers whose version no
     /// longer exists.
-    fn reconciled(&self, managers: &[Manager]) -> Vec<Manager> {
-        let own = self.api_version();
-        let mut schemas = BTreeMap::from([(own.as_str(), Some(self.schema))]);
-        let reconciled = managers.iter().filter_map(|manager| {
-            let find = || self.in_version(self.live, &manager.api_version).map(|(schema, _)| schema);
-            let schema = (*schemas.entry(&manager.api_version).or_insert_with(find))?;
-            Some(Manager { fields: manager.fields.reconciled(schema), ..manager.clone() })
+    fn reconcile(&self, managers: &mut Vec<Record<'a>>) {
+        let mut schemas = BTreeMap::new();
+        managers.retain_mut(|manager| {
+            let version = manager.head().api_version;
+            let find =
+                || (self.apply.convert)(self.live, self.api_version, version).map(|(schema, _)| schema);
+            let schema = if version == self.api_version {
+                Some(self.schema)
+            } else {
+                *schemas.entry(version).or_insert_with(find)
+            };
+            schema.inspect(|schema| manager.reconcile(schema)).is_some()
         });
-        reconciled.collect()
     }
 
     /// Returns the manager that owns all fields of an object without managers.
-    fn before_first(&self) -> Vec<Manager> {
-        let changes = compare(self.schema, &decode::zero(self.schema), self.live).without(self.apply.reset);
-        let fields = changes.modified.union(&changes.added).difference(never_owned());
-        if fields.is_empty() {
-            return Vec::new();
-        }
-        vec![Manager {
-            name: BEFORE_FIRST_APPLY.to_owned(),
-            operation: Operation::Update,
-            api_version: self.api_version(),
-            subresource: self.apply.subresource.to_owned(),
-            time: Some(self.apply.time.to_owned()),
-            fields,
-        }]
+    fn before_first(&self) -> Option<Record<'a>> {
+        let changes = changes(self.schema, &decode::zero(self.schema), self.live, self.apply.reset.level());
+        let fields = changes.marked_in(&changes, GAINED).difference(never_owned());
+        (!fields.is_empty()).then(|| Record::new(self.head(BEFORE_FIRST_APPLY, Operation::Update), fields))
     }
 
-    fn applier(&self, fields: Set) -> Manager {
-        Manager {
-            name: self.apply.manager.to_owned(),
-            operation: Operation::Apply,
-            api_version: self.api_version(),
-            subresource: self.apply.subresource.to_owned(),
-            time: None,
-            fields,
-        }
-    }
-
-    fn in_version(&self, object: &Tree, version: &str) -> Option<(&Schema, Tree)> {
-        if version == self.api_version() {
-            return Some((self.schema, object.clone()));
-        }
-        (self.apply.convert)(object, &self.api_version(), version)
-    }
-
-    fn api_version(&self) -> String {
-        let Apply { group, version, .. } = self.apply;
-        if group.is_empty() { (*version).to_owned() } else { format!("{group}/{version}") }
+    fn head(&self, name: &'a str, operation: Operation) -> Head<'a> {
+        let Apply { subresource, time, .. } = *self.apply;
+        Head { name, operation, api_version: self.api_version, subresource, time: Some(time) }
     }
 
     /// Returns the name of the configuration in error messages: `ns/name; apps/v1, Kind=Deployment`.

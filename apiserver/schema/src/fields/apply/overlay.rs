@@ -2,6 +2,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/plugin/policy/mutating/patch`.
 
+use super::super::set::Set;
 use super::super::shape::{is_atom, member, resolved};
 use super::{check, merge};
 use crate::Tree;
@@ -21,7 +22,7 @@ pub fn overlay(schema: &Schema, object: &Tree, config: &Tree) -> Result<Tree, St
             "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {atoms}"
         ));
     }
-    Ok(merge::merge(schema, object, config))
+    Ok(merge::merge(schema, object, config, &Set::default()).object.into_owned())
 }
 
 /// Collects the paths of lists, maps and structs that are owned as a whole.

@@ -2,50 +2,46 @@
 
 use std::collections::BTreeMap;
 
-use super::super::managers::Manager;
-use super::super::set::Set;
+use super::super::set::{Entry, Level, Set};
 use super::super::shape::{self, Form};
 use super::super::{element, of};
 use super::Convert;
 use crate::node::Schema;
 use crate::{Object, Tree};
 
-/// Removes from `merged` the fields in the manager's last set that are in no manager's current set. `managers` includes
-/// the new set of the applying manager, which has the API version `version`.
-pub(super) fn prune(
-    schema: &Schema,
-    merged: Tree,
-    version: &str,
-    last: &Manager,
-    managers: &[Manager],
-    convert: Convert<'_, '_>,
-) -> Tree {
-    if last.fields.is_empty() {
-        return merged;
-    }
-    let mut steps = Steps { schema, version, convert };
-    let Some((last_schema, base)) = steps.in_version(&merged, version, &last.api_version) else {
-        return merged;
-    };
-    let pruned = without(last_schema, &base, &last.fields.with_structs(last_schema), None);
-    let (pruned, at) = steps.add_back_owned(&base, pruned, &last.api_version, managers);
-    let Some((_, pruned)) = steps.in_version(&pruned, &at, &last.api_version) else {
-        return merged;
-    };
-    let pruned = add_back_foreign(last_schema, &base, &pruned, &last.fields);
-    match steps.in_version(&pruned, &last.api_version, version) {
-        Some((_, pruned)) => pruned,
-        None => merged,
-    }
-}
-
-struct Steps<'a, 's> {
-    schema: &'a Schema,
-    version: &'a str,
-    convert: Convert<'a, 's>,
+/// The schema and the `group/version` of a request, and how to get to other versions.
+pub(super) struct Steps<'a, 's> {
+    pub(super) schema: &'a Schema,
+    pub(super) version: &'a str,
+    pub(super) convert: Convert<'a, 's>,
 }
 
 impl<'a, 's: 'a> Steps<'a, 's> {
+    /// Removes from `merged` the fields in the manager's last set that are in no manager's current set. `owned` has the current sets
+    /// by their version, including the new set of the applying manager.
+    pub(super) fn prune(
+        &self,
+        merged: Tree,
+        last_version: &str,
+        last: &Set,
+        owned: BTreeMap<&str, Set>,
+    ) -> Tree {
+        if last.is_empty() {
+            return merged;
+        }
+        let Some((last_schema, base)) = self.in_version(&merged, self.version, last_version) else {
+            return merged;
+        };
+        let last = last.with_structs(last_schema);
+        let pruned = without(last_schema, &base, last.level(), None);
+        let (pruned, at) = self.add_back_owned(&base, pruned, last_version, owned);
+        let Some((_, pruned)) = self.in_version(&pruned, &at, last_version) else {
+            return merged;
+        };
+        let pruned = add_back_foreign(last_schema, &base, &pruned, &last);
+        self.in_version(&pruned, last_version, self.version).map_or(merged, |(_, pruned)| pruned)
+    }
+
     /// Converts an object between versions.
     fn in_version(&self, object: &Tree, from: &str, to: &str) -> Option<(&'a Schema, Tree)> {
         if from == to && to == self.version {
@@ -60,16 +56,12 @@ impl<'a, 's: 'a> Steps<'a, 's> {
     /// Adds the removed fields that a manager owns, for one version after the other, starting with the pruned one. Also
     /// returns the version of the result.
     fn add_back_owned(
-        &mut self,
+        &self,
         merged: &Tree,
         pruned: Tree,
         version: &str,
-        managers: &[Manager],
+        mut owned: BTreeMap<&str, Set>,
     ) -> (Tree, String) {
-        let mut owned: BTreeMap<&str, Set> = BTreeMap::new();
-        for manager in managers {
-            owned.entry(&manager.api_version).or_default().add(manager.fields.clone());
-        }
         let first = owned.remove_entry(version);
         let (mut merged, mut pruned, mut at) = (merged.clone(), pruned, version.to_owned());
         for (version, set) in first.into_iter().chain(owned) {
@@ -80,44 +72,45 @@ impl<'a, 's: 'a> Steps<'a, 's> {
             };
             let all = of(schema, &whole).with_structs(schema);
             let stay = of(schema, &cut).with_structs(schema).union(&set.with_structs(schema));
-            pruned = without(schema, &whole, &all.difference(&stay), None);
+            pruned = without(schema, &whole, all.difference(&stay).level(), None);
             (merged, at) = (whole, version.to_owned());
         }
         (pruned, at)
     }
 }
 
-/// Adds the fields that were removed together with a parent, but were not in the manager's last set.
+/// Adds the fields that were removed together with a parent, but were not in the manager's last set, which has its structs.
 fn add_back_foreign(schema: &Schema, merged: &Tree, pruned: &Tree, last: &Set) -> Tree {
     let gone = of(schema, merged).with_structs(schema).difference(&of(schema, pruned).with_structs(schema));
-    without(schema, merged, &gone.intersection(&last.with_structs(schema)), None)
+    without(schema, merged, gone.intersection(last).level(), None)
 }
 
 /// Removes the paths of a set from a value. Returns `null` if nothing remains. A container whose members only lost some
 /// of their content remains, even if it is empty.
-fn without(schema: &Schema, tree: &Tree, paths: &Set, atomic: Option<bool>) -> Tree {
+fn without(schema: &Schema, tree: &Tree, paths: Level<'_>, atomic: Option<bool>) -> Tree {
+    let mut touched = false;
     match (shape::form(schema, tree, atomic), tree) {
         (Form::Map, Tree::Object(object)) => {
-            let mut kept = Object::new();
-            let mut touched = false;
-            for (key, value) in object {
+            let mut kept = Vec::with_capacity(object.len());
+            for (key, value) in object.members() {
                 let (child, atomic) = shape::member(schema, key);
-                let step = Step { child, atomic, element: Some(element::field(key)) };
-                if let Some(left) = step.left(value, paths, &mut touched) {
-                    kept.insert(key.clone(), left);
-                }
+                kept.extend(
+                    rest(child, value, paths.field(key), atomic, &mut touched)
+                        .map(|rest| (key.clone(), rest)),
+                );
             }
-            if kept.is_empty() && !touched { Tree::Null } else { Tree::Object(kept) }
+            if kept.is_empty() && !touched {
+                Tree::Null
+            } else {
+                Tree::Object(Object::from_sorted(kept.into_iter(), 0))
+            }
         }
         (Form::List(list), Tree::Array(items)) => {
-            let mut touched = false;
-            let kept: Vec<Tree> = items
-                .iter()
-                .filter_map(|item| {
-                    let step = Step { child: &list.item, atomic: None, element: element::item(list, item) };
-                    step.left(item, paths, &mut touched)
-                })
-                .collect();
+            let rest = |item| match element::item(list, item) {
+                Some(element) => rest(&list.item, item, paths.get(&element), None, &mut touched),
+                None => Some(item.clone()),
+            };
+            let kept: Vec<Tree> = items.iter().filter_map(rest).collect();
             if kept.is_empty() && !touched { Tree::Null } else { Tree::Array(kept) }
         }
         (_, Tree::Object(_) | Tree::Array(_)) => Tree::Null,
@@ -125,29 +118,24 @@ fn without(schema: &Schema, tree: &Tree, paths: &Set, atomic: Option<bool>) -> T
     }
 }
 
-/// A member of a map or an item of a list.
-struct Step<'a> {
-    child: &'a Schema,
+/// Returns the rest of a member of a map or an item of a list, or `None` if it is removed itself.
+fn rest(
+    schema: &Schema,
+    value: &Tree,
+    paths: Entry<'_>,
     atomic: Option<bool>,
-    element: Option<Box<str>>,
-}
-
-impl Step<'_> {
-    /// Returns the rest of the member, or `None` if the member itself is removed.
-    fn left(&self, value: &Tree, paths: &Set, touched: &mut bool) -> Option<Tree> {
-        let Some(element) = &self.element else { return Some(value.clone()) };
-        if paths.owns(element) {
-            return None;
-        }
-        let Some(below) = paths.below(element).filter(|below| !below.is_empty()) else {
-            return Some(value.clone());
-        };
-        *touched = true;
-        let left = without(self.child, value, below, self.atomic);
-        Some(match (left, value) {
-            (Tree::Null, Tree::Object(_)) => Tree::Object(Object::new()),
-            (Tree::Null, Tree::Array(_)) => Tree::Array(Vec::new()),
-            (left, _) => left,
-        })
+    touched: &mut bool,
+) -> Option<Tree> {
+    if paths.is_member() {
+        return None;
     }
+    if paths.below.is_empty() {
+        return Some(value.clone());
+    }
+    *touched = true;
+    Some(match (without(schema, value, paths.below, atomic), value) {
+        (Tree::Null, Tree::Object(_)) => Tree::Object(Object::new()),
+        (Tree::Null, Tree::Array(_)) => Tree::Array(Vec::new()),
+        (rest, _) => rest,
+    })
 }

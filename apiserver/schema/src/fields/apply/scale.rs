@@ -3,7 +3,7 @@
 //! A scale contains one field of the object, which is `spec.replicas` for built-in kinds. The owners of this field in the object own it in the
 //! scale, with the API version of the scale. Changes of the ownership in the scale are transferred to the object.
 
-use super::super::managers::{Manager, Operation, decode_managers, encode_managers};
+use super::super::record::{self, Head, Operation, Record};
 use super::super::set::Set;
 use crate::Tree;
 
@@ -23,13 +23,16 @@ pub struct Replicas<'a> {
 
 /// Returns the `managedFields` of the scale for those of the object. `versions` are the versions that have a scale.
 pub fn of_parent(parent: Option<&Tree>, versions: &[Replicas<'_>]) -> Result<Tree, String> {
-    let mut managers = decoded(parent)?;
-    managers.retain(|manager| owned_replicas(manager, versions).is_some());
-    for manager in &mut managers {
-        manager.fields = Set::of_fields(&[REPLICAS]);
-        manager.api_version = SCALE.to_owned();
+    let mut owners = Vec::new();
+    for mut manager in decoded(parent)? {
+        if owned_replicas(&mut manager, versions).is_some() {
+            owners.push(Record::new(
+                Head { api_version: SCALE, ..manager.head() },
+                Set::of_fields(&[REPLICAS]),
+            ));
+        }
     }
-    Ok(encode_managers(managers))
+    Ok(record::encode(owners))
 }
 
 /// Returns the `managedFields` of the object after those of the scale have changed.
@@ -42,56 +45,44 @@ pub fn to_parent(
     request: &Replicas<'_>,
     versions: &[Replicas<'_>],
 ) -> Result<Tree, String> {
-    let parents = decoded(parent)?;
+    let mut managers = decoded(parent)?;
     let mut scales = decoded(scale)?;
-    let mut managers: Vec<Manager> = Vec::with_capacity(parents.len() + 1);
-    for manager in parents {
-        let Some(field) = owned_replicas(&manager, versions) else {
-            managers.push(manager);
-            continue;
-        };
+    for manager in &mut managers {
+        let Some(field) = owned_replicas(manager, versions) else { continue };
+        let head = manager.head();
         // An earlier update of the scale is replaced by one in the version of this request.
-        let is_replaced = manager.operation == Operation::Update
-            && manager.subresource == "scale"
-            && manager.api_version != request.api_version;
-        match scales.iter().position(|scale| !is_replaced && is_seen_as(&manager, scale)) {
-            Some(at) => {
-                scales.remove(at);
-                managers.push(manager);
-            }
-            None => {
-                let fields = manager.fields.difference(&Set::of_fields(&[field]));
-                managers.push(Manager { fields, ..manager });
-            }
+        let is_replaced = head.operation == Operation::Update
+            && head.subresource == "scale"
+            && head.api_version != request.api_version;
+        match scales.iter().position(|scale| !is_replaced && is_seen_as(head, scale.head())) {
+            Some(at) => drop(scales.remove(at)),
+            None => manager.lose(&Set::of_fields(&[field])),
         }
     }
-    for manager in scales.into_iter().filter(|scale| owns(scale, REPLICAS)) {
-        let (fields, api_version) = (Set::of_fields(&[&request.field]), request.api_version.to_owned());
-        managers.push(Manager { fields, api_version, time: None, ..manager });
+    for mut scale in scales {
+        if scale.fields().contains_field(REPLICAS) {
+            let head = Head { api_version: request.api_version, time: None, ..scale.head() };
+            managers.push(Record::new(head, Set::of_fields(&[&request.field])));
+        }
     }
-    Ok(encode_managers(managers))
+    Ok(record::encode(managers))
 }
 
 /// Returns whether both entries belong to the same manager.
-fn is_seen_as(parent: &Manager, scale: &Manager) -> bool {
+fn is_seen_as(parent: Head<'_>, scale: Head<'_>) -> bool {
     parent.operation == scale.operation
         && parent.name == scale.name
         && parent.subresource == scale.subresource
 }
 
 /// Returns the path of the replicas in the version of a manager, if the manager owns them.
-fn owned_replicas<'a>(manager: &Manager, versions: &'a [Replicas<'a>]) -> Option<&'a [&'a str]> {
-    let replicas = versions.iter().find(|replicas| replicas.api_version == manager.api_version)?;
-    owns(manager, &replicas.field).then_some(&replicas.field[..])
+fn owned_replicas<'a>(manager: &mut Record<'_>, versions: &'a [Replicas<'a>]) -> Option<&'a [&'a str]> {
+    let replicas = versions.iter().find(|replicas| replicas.api_version == manager.head().api_version)?;
+    manager.fields().contains_field(&replicas.field).then_some(&replicas.field[..])
 }
 
-fn owns(manager: &Manager, field: &[&str]) -> bool {
-    let path: Vec<Box<str>> = field.iter().map(|name| format!("f:{name}").into()).collect();
-    manager.fields.contains(&path)
-}
-
-fn decoded(managers: Option<&Tree>) -> Result<Vec<Manager>, String> {
-    managers.map_or_else(|| Ok(Vec::new()), decode_managers)
+fn decoded(managers: Option<&Tree>) -> Result<Vec<Record<'_>>, String> {
+    managers.map_or_else(|| Ok(Vec::new()), record::decode)
 }
 
 #[cfg(test)]

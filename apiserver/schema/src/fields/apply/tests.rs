@@ -3,7 +3,7 @@
 use json_tree::json;
 use proptest::prelude::*;
 
-use super::super::{Write, update_managers};
+use super::super::{Write, decode_managers, update_managers};
 use super::*;
 
 /// An object that is written by several managers.
@@ -49,6 +49,7 @@ impl Story {
             time: &time,
             reset: &reset,
             convert: &|_, _, _| None,
+            is_conformed: true,
         };
         let live = self.live.clone().unwrap_or_else(|| decode::zero(self.schema()));
         let mut applied = apply(self.schema(), &live, &config, &request)?;
@@ -323,6 +324,7 @@ fn managers_and_other_kinds_in_a_configuration_are_refused() {
             time: "",
             reset: &reset,
             convert: &|_, _, _| None,
+            is_conformed: true,
         };
         let schema = crate::kind("", "v1", "ConfigMap").expect("a built-in kind");
         let refused = apply(schema, &decode::zero(schema), &config, &request).expect_err("another kind");

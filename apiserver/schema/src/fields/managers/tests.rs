@@ -2,6 +2,7 @@
 
 use json_tree::json;
 
+use super::super::record::{Manager, decode_managers, encode_managers};
 use super::*;
 
 /// An object that is written several times. `write` returns the fields of each manager after the write.
@@ -43,7 +44,7 @@ impl Written {
         update_managers(schema, self.live.as_ref(), &mut new, &write);
         new["metadata"]["uid"] = json!("u");
         self.live = Some(new.clone());
-        let managers = decoded(new.pointer("/metadata/managedFields"));
+        let managers = decode_managers(&new["metadata"]["managedFields"]).expect("managers");
         managers.iter().map(|manager| (manager.name.clone(), manager.fields.to_tree())).collect()
     }
 
@@ -209,10 +210,12 @@ fn a_manager_older_than_the_merged_entry_remains() {
         time: Some(format!("2025-01-01T00:00:{time:02}Z")),
         fields: Set::of_fields(&[&["data", name]]),
     };
-    let mut records: Vec<Record> = vec![manager("old", 1).into(), manager(ANCIENT, 2).into()];
-    records.extend((3..12).map(|number| Record::from(manager(&format!("u{number:02}"), number))));
+    let mut managers = vec![manager("old", 1), manager(ANCIENT, 2)];
+    managers.extend((3..12).map(|number| manager(&format!("u{number:02}"), number)));
+    let stored = encode_managers(managers);
+    let mut records = record::stored(Some(&stored));
     cap(&mut records);
-    let managers: Vec<Manager> = records.into_iter().map(|record| record.manager).collect();
+    let managers = decode_managers(&record::encode(records)).expect("managers");
     let names: Vec<&str> = managers.iter().map(|manager| manager.name.as_str()).collect();
     assert_eq!(names, ["old", ANCIENT, "u04", "u05", "u06", "u07", "u08", "u09", "u10", "u11"]);
     assert_eq!(managers[1].fields.to_tree(), json!({"f:data": {"f:ancient-changes": {}, "f:u03": {}}}));

@@ -1,0 +1,307 @@
+//! The entries of `managedFields` during a write. They borrow from the object, their fields are read when they are needed, and
+//! an entry that does not change remains the map that it was.
+//!
+//! Upstream: `k8s.io/apimachinery/pkg/util/managedfields/internal`.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use json_tree::Key;
+use smallvec::SmallVec;
+
+use super::element::FieldsError;
+use super::set::Set;
+use crate::node::Schema;
+use crate::{Object, Tree};
+
+/// Number of entries up to which each is compared with all others.
+const FEW: usize = 8;
+
+/// The kind of write with which a manager became an owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Operation {
+    /// Server-side apply.
+    Apply,
+    /// Any other write.
+    Update,
+}
+
+/// An entry of `managedFields`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Manager {
+    /// The name of the manager.
+    pub name: String,
+    /// The kind of write.
+    pub operation: Operation,
+    /// The `group/version` of the paths.
+    pub api_version: String,
+    /// The subresource that was written, or empty.
+    pub subresource: String,
+    /// The time of the last change in RFC 3339 with whole seconds, or `None` if it is unknown.
+    pub time: Option<String>,
+    /// The fields that the manager owns.
+    pub fields: Set,
+}
+
+/// A [`Manager`] without its fields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Head<'a> {
+    pub(super) name: &'a str,
+    pub(super) operation: Operation,
+    pub(super) api_version: &'a str,
+    pub(super) subresource: &'a str,
+    pub(super) time: Option<&'a str>,
+}
+
+/// An entry during a write. At least one of `encoded` and `set` is present.
+pub(super) struct Record<'a> {
+    head: Head<'a>,
+    /// The entry that was read, as long as encoding this record would result in the same.
+    entry: Option<&'a Tree>,
+    /// The fields as `fieldsV1`. Those that are not canonical remain only until they are read.
+    encoded: Option<Tree>,
+    set: Option<Set>,
+}
+
+/// Parses `managedFields`. The error is upstream's message.
+pub fn decode_managers(tree: &Tree) -> Result<Vec<Manager>, String> {
+    Ok(decode(tree)?.into_iter().map(|record| record.head.with(record.into_fields())).collect())
+}
+
+/// Encodes `managedFields` in upstream's order. Returns `null` if there are no managers.
+pub fn encode_managers(mut managers: Vec<Manager>) -> Tree {
+    let records = managers.iter_mut().map(|manager| {
+        let fields = std::mem::take(&mut manager.fields);
+        let Manager { name, operation, api_version, subresource, time, .. } = manager;
+        Record::new(
+            Head { name, operation: *operation, api_version, subresource, time: time.as_deref() },
+            fields,
+        )
+    });
+    encode(records.collect())
+}
+
+/// Like [`decode_managers`].
+pub(super) fn decode(tree: &Tree) -> Result<Vec<Record<'_>>, String> {
+    records(tree, |record| record.read().map_err(|error| format!("error decoding set: {error}")))
+}
+
+/// Returns the entries of a stored object without reading their fields. There are none if one of them is invalid.
+pub(super) fn stored(tree: Option<&Tree>) -> Vec<Record<'_>> {
+    tree.and_then(|tree| records(tree, |_| Ok(())).ok()).unwrap_or_default()
+}
+
+fn records(tree: &Tree, check: fn(&mut Record<'_>) -> Result<(), String>) -> Result<Vec<Record<'_>>, String> {
+    let entries = tree.as_array().map_or(&[][..], Vec::as_slice);
+    // There is room for the writer.
+    let mut records = Vec::with_capacity(entries.len().min(FEW) + 1);
+    for (index, entry) in entries.iter().enumerate() {
+        let mut record = Record::of_entry(entry, index)?;
+        check(&mut record)?;
+        records.push(record);
+    }
+    keep_last_of_each(&mut records);
+    Ok(records)
+}
+
+fn keep_last_of_each(records: &mut Vec<Record<'_>>) {
+    let is_first = |at: usize| records[..at].iter().all(|other| !other.head.is_same(&records[at].head));
+    if records.len() <= FEW && (1..records.len()).all(is_first) {
+        return;
+    }
+    let mut is_last = vec![true; records.len()];
+    let mut places = BTreeMap::new();
+    for (at, record) in records.iter().enumerate() {
+        if let Some(earlier) = places.insert(record.head.identity(), at) {
+            is_last[earlier] = false;
+        }
+    }
+    let mut is_last = is_last.into_iter();
+    records.retain(|_| is_last.next() == Some(true));
+}
+
+/// Like [`encode_managers`].
+pub(super) fn encode(mut records: Vec<Record<'_>>) -> Tree {
+    records.retain(|record| !record.is_empty());
+    if records.is_empty() {
+        return Tree::Null;
+    }
+    sort(&mut records);
+    Tree::Array(records.iter_mut().map(Record::encode).collect())
+}
+
+/// Sorts entries by their operation, and then from the oldest to the newest.
+pub(super) fn sort(records: &mut [Record<'_>]) {
+    records.sort_by_key(|Record { head, .. }| {
+        (head.operation, head.time, head.name, head.api_version, head.subresource)
+    });
+}
+
+impl<'a> Head<'a> {
+    /// Returns whether two entries belong to the same manager. For server-side apply, the API version makes no
+    /// difference.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.identity() == other.identity()
+    }
+
+    fn identity(&self) -> (Operation, &'a str, &'a str, &'a str) {
+        let version = if self.operation == Operation::Apply { "" } else { self.api_version };
+        (self.operation, self.name, self.subresource, version)
+    }
+
+    pub(super) fn with(self, fields: Set) -> Manager {
+        Manager {
+            name: self.name.to_owned(),
+            operation: self.operation,
+            api_version: self.api_version.to_owned(),
+            subresource: self.subresource.to_owned(),
+            time: self.time.map(str::to_owned),
+            fields,
+        }
+    }
+}
+
+impl<'a> Record<'a> {
+    pub(super) fn new(head: Head<'a>, fields: Set) -> Self {
+        Self { head, entry: None, encoded: None, set: Some(fields) }
+    }
+
+    /// Parses an entry without its fields.
+    fn of_entry(entry: &'a Tree, index: usize) -> Result<Self, String> {
+        let [mut api_version, mut fields_type, mut name, mut operation, mut subresource, mut time] =
+            [None; 6];
+        let (mut encoded, mut is_canonical) = (None, true);
+        for (key, value) in entry.as_object().into_iter().flatten() {
+            let text = value.as_str();
+            match key.as_str() {
+                "apiVersion" => api_version = text,
+                "fieldsType" => fields_type = text,
+                "manager" => name = text,
+                "operation" => operation = text,
+                "subresource" => subresource = text,
+                "time" => time = text,
+                "fieldsV1" => {
+                    encoded = Some(value);
+                    continue;
+                }
+                _ => is_canonical = false,
+            }
+            is_canonical &= text.is_some_and(|text| !text.is_empty());
+        }
+        let operation = match operation {
+            Some("Apply") => Operation::Apply,
+            Some("Update") => Operation::Update,
+            _ => return Err("operation must be `Apply` or `Update`".to_owned()),
+        };
+        let Some(api_version) = api_version.filter(|version| !version.is_empty()) else {
+            return Err("apiVersion must not be empty".to_owned());
+        };
+        match fields_type.unwrap_or_default() {
+            "FieldsV1" => {}
+            "" => return Err(format!("missing fieldsType in managed fields entry {index}")),
+            other => {
+                let other = crate::go::quote(other);
+                return Err(format!("invalid fieldsType {other} in managed fields entry {index}"));
+            }
+        }
+        let (name, subresource) = (name.unwrap_or_default(), subresource.unwrap_or_default());
+        let head = Head { name, operation, api_version, subresource, time };
+        let encoded = Some(encoded.cloned().unwrap_or_default());
+        Ok(Self { head, entry: is_canonical.then_some(entry), encoded, set: None })
+    }
+
+    pub(super) fn head(&self) -> Head<'a> {
+        self.head
+    }
+
+    pub(super) fn set_head(&mut self, head: Head<'a>) {
+        if head != self.head {
+            (self.head, self.entry) = (head, None);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        match (&self.set, &self.encoded) {
+            (Some(set), _) => set.is_empty(),
+            (_, Some(Tree::Object(map))) => map.is_empty(),
+            _ => true,
+        }
+    }
+
+    /// Returns the fields. Stored ones that are invalid count as none.
+    pub(super) fn fields(&mut self) -> &Set {
+        if self.read().is_err() {
+            self.set_fields(Set::default());
+        }
+        self.set.get_or_insert_default()
+    }
+
+    pub(super) fn into_fields(mut self) -> Set {
+        self.fields();
+        self.set.unwrap_or_default()
+    }
+
+    pub(super) fn set_fields(&mut self, fields: Set) {
+        (self.entry, self.encoded, self.set) = (None, None, Some(fields));
+    }
+
+    /// Sets the fields to the text of a canonical `fieldsV1`.
+    pub(super) fn set_text(&mut self, text: Vec<u8>) {
+        if self.encoded.as_ref().and_then(|encoded| encoded.as_object()?.text()) != Some(&text[..]) {
+            (self.entry, self.set) = (None, None);
+            self.encoded = Some(Tree::Object(Object::from_text(text.into())));
+        }
+    }
+
+    /// Removes paths from the fields.
+    pub(super) fn lose(&mut self, paths: &Set) {
+        if self.set.is_none() && !self.encoded.as_ref().is_some_and(|encoded| paths.meets_encoded(encoded)) {
+            return;
+        }
+        let fields = self.fields();
+        if fields.meets(paths) {
+            let rest = fields.difference(paths);
+            self.set_fields(rest);
+        }
+    }
+
+    /// Gives the owner of a part of a value the complete value if its schema has become atomic.
+    pub(super) fn reconcile(&mut self, schema: &Schema) {
+        if let Some(fields) = self.fields().reconciled(schema) {
+            self.set_fields(fields);
+        }
+    }
+
+    fn read(&mut self) -> Result<(), FieldsError> {
+        let (None, Some(encoded)) = (&self.set, &self.encoded) else { return Ok(()) };
+        match Set::from_canonical(encoded) {
+            Some(set) => self.set = Some(set),
+            None => self.set_fields(Set::from_tree(encoded)?),
+        }
+        Ok(())
+    }
+
+    fn encode(&mut self) -> Tree {
+        static KEYS: LazyLock<[Key; 7]> = LazyLock::new(|| {
+            ["apiVersion", "fieldsType", "fieldsV1", "manager", "operation", "subresource", "time"]
+                .map(Key::from)
+        });
+        if let Some(entry) = self.entry {
+            return entry.clone();
+        }
+        let Head { name, operation, api_version, subresource, time } = self.head;
+        let operation = if operation == Operation::Apply { "Apply" } else { "Update" };
+        let texts =
+            [Some(api_version), Some("FieldsV1"), None, Some(name), Some(operation), Some(subresource)];
+        let mut members: SmallVec<[(Key, Tree); 7]> = SmallVec::new();
+        for (key, text) in KEYS.iter().zip(texts.into_iter().chain([time.or(Some(""))])) {
+            let value = match text {
+                Some("") => continue,
+                Some(text) => Tree::String(text.to_owned()),
+                None => self.encoded.take().unwrap_or_else(|| self.fields().to_tree()),
+            };
+            members.push((key.clone(), value));
+        }
+        Tree::Object(Object::from_sorted(members.drain(..), 0))
+    }
+}
