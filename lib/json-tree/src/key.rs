@@ -1,6 +1,6 @@
 //! The keys of maps. The process has one copy of each name of a field, so that such a key needs no allocation.
 //!
-//! A key holds its length and its first four bytes. They decide most comparisons without a look at the text.
+//! A key holds its first four bytes. They decide most comparisons without a look at the text.
 
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
@@ -8,6 +8,8 @@ use std::fmt;
 use std::hash::{BuildHasher as _, Hash, Hasher};
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
+
+use wide::u8x16;
 
 use crate::text::write_str;
 
@@ -21,21 +23,27 @@ const PROBES: usize = 6;
 const PRINTED_BYTES: usize = 32;
 
 static NAMES: [OnceLock<Box<Name>>; NAMES_MAX] = [const { OnceLock::new() }; NAMES_MAX];
-static NO_NAME: Name = Name { text: String::new(), printed: [0; PRINTED_BYTES] };
+static NO_NAME: Name = Name {
+    text: String::new(),
+    head: Head(0),
+    printed: [0; PRINTED_BYTES],
+};
 
 /// A key of a [`Map`](crate::Map).
 #[derive(Clone)]
 pub struct Key(Form);
 
-/// A text has the same form for the life of the process. Both forms repeat `length` and `head`, so that a key has 16 bytes.
+/// A text has the same form for the life of the process. Both forms repeat `head`, so that a key has 16 bytes.
 #[derive(Clone)]
+#[repr(u32)]
 enum Form {
-    Interned { length: u16, head: Head, name: &'static Name },
-    Allocated { length: u16, head: Head, text: Arc<String> },
+    Interned { head: Head, name: &'static Name },
+    Allocated { head: Head, text: Arc<String> },
 }
 
 struct Name {
     text: String,
+    head: Head,
     /// The start of `"text":`. A block of a fixed size is copied without a call.
     printed: [u8; PRINTED_BYTES],
 }
@@ -44,16 +52,25 @@ struct Name {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head(u32);
 
+impl Name {
+    #[inline]
+    fn key(&'static self) -> Key {
+        Key(Form::Interned {
+            head: self.head,
+            name: self,
+        })
+    }
+}
+
 impl Head {
     #[inline]
     pub(crate) fn of(text: &[u8]) -> Self {
-        Self(u32::from_le_bytes(match *text {
-            [a, b, c, d, ..] => [a, b, c, d],
-            [a, b, c] => [a, b, c, 0],
-            [a, b] => [a, b, 0, 0],
-            [a] => [a, 0, 0, 0],
-            [] => [0; 4],
-        }))
+        let byte = |at: usize| u32::from(text[at]) << (8 * at);
+        Self(match text.first_chunk() {
+            Some(bytes) => u32::from_le_bytes(*bytes),
+            None if text.is_empty() => 0,
+            None => byte(0) | byte(text.len() / 2) | byte(text.len() - 1),
+        })
     }
 
     /// The head of the first name in a path with dots.
@@ -77,14 +94,17 @@ impl Head {
 
 impl Key {
     /// The key of a free place in a map. It is never compared or printed.
-    pub(crate) const NONE: Self = Self(Form::Interned { length: 0, head: Head(0), name: &NO_NAME });
+    pub(crate) const NONE: Self = Self(Form::Interned {
+        head: Head(0),
+        name: &NO_NAME,
+    });
 
     /// Appends the key as a string of JSON, and a colon.
     #[inline]
     pub fn write(&self, out: &mut Vec<u8>) {
         match self.0 {
-            Form::Interned { length, name, .. } if usize::from(length) + 3 <= PRINTED_BYTES => {
-                let end = out.len() + usize::from(length) + 3;
+            Form::Interned { name, .. } if name.text.len() + 3 <= PRINTED_BYTES => {
+                let end = out.len() + name.text.len() + 3;
                 out.extend_from_slice(&name.printed);
                 out.truncate(end);
             }
@@ -93,6 +113,25 @@ impl Key {
                 out.push(b':');
             }
         }
+    }
+
+    /// The position after the colon, if the key is a short name that a text has at `at`.
+    #[inline]
+    pub(crate) fn after_name(&self, text: &[u8], at: usize) -> Option<usize> {
+        let Form::Interned { name, .. } = self.0 else {
+            return None;
+        };
+        let (block, length) = (
+            text.get(at..)?.first_chunk::<PRINTED_BYTES>()?,
+            name.text.len() + 3,
+        );
+        let half = |half: usize| {
+            let [own, other] =
+                [&name.printed, block].map(|bytes| u8x16::new(bytes.as_chunks().0[half]));
+            own.cmp_eq(other).move_mask()
+        };
+        let equal = half(0) | half(1) << 16;
+        (equal.trailing_ones() as usize >= length).then_some(at + length)
     }
 
     #[inline]
@@ -104,8 +143,7 @@ impl Key {
     /// Whether the key is `text`, which has the same head.
     #[inline]
     pub(crate) fn continues_as(&self, text: &[u8]) -> bool {
-        let (Form::Interned { length, .. } | Form::Allocated { length, .. }) = self.0;
-        length == short_length(text) && same_after_head(self.as_bytes(), text)
+        same_after_head(self.as_bytes(), text)
     }
 
     /// The length of the key, if it is the first name in a path with dots. That name has the same head.
@@ -113,12 +151,14 @@ impl Key {
     pub(crate) fn length_in(&self, path: &[u8]) -> Option<usize> {
         match &self.0 {
             // The only interned name with a dot starts with it, and so has another head.
-            Form::Interned { length, name, .. } => {
-                let (first, rest) = path.split_at_checked(usize::from(*length))?;
+            Form::Interned { name, .. } => {
+                let (first, rest) = path.split_at_checked(name.text.len())?;
                 let is_whole = matches!(rest, [] | [b'.', ..]);
                 (is_whole && same_after_head(name.text.as_bytes(), first)).then_some(first.len())
             }
-            Form::Allocated { text, .. } => is_first_name(text.as_bytes(), path).then_some(text.len()),
+            Form::Allocated { text, .. } => {
+                is_first_name(text.as_bytes(), path).then_some(text.len())
+            }
         }
     }
 
@@ -130,14 +170,11 @@ impl Key {
     }
 
     fn allocated(text: String) -> Self {
-        let (length, head) = (short_length(text.as_bytes()), Head::of(text.as_bytes()));
-        Self(Form::Allocated { length, head, text: Arc::new(text) })
+        Self(Form::Allocated {
+            head: Head::of(text.as_bytes()),
+            text: Arc::new(text),
+        })
     }
-}
-
-#[inline]
-fn short_length(text: &[u8]) -> u16 {
-    u16::try_from(text.len()).unwrap_or(u16::MAX)
 }
 
 /// Whether two texts with the same head are equal. Names are too short for a call of `memcmp` to pay.
@@ -164,43 +201,63 @@ fn is_first_name(name: &[u8], path: &[u8]) -> bool {
     path.split(|byte| *byte == b'.').next() == Some(name)
 }
 
+/// The first place that a name may have.
+#[inline]
+fn first_place(text: &[u8]) -> usize {
+    let mut hasher = foldhash::fast::FixedState::default().build_hasher();
+    hasher.write(text);
+    hasher.finish() as usize % NAMES_MAX
+}
+
 #[inline]
 fn interned(text: &str) -> Option<Key> {
     let bytes = text.as_bytes();
     if bytes.len() > NAME_BYTES_MAX {
         return None;
     }
-    let mut hasher = foldhash::fast::FixedState::default().build_hasher();
-    hasher.write(bytes);
-    let (first, head) = (hasher.finish() as usize % NAMES_MAX, Head::of(bytes));
-    for probe in 0..PROBES {
-        let place = &NAMES[(first + probe) % NAMES_MAX];
-        let name: &'static Name = match place.get() {
-            Some(name) => name,
-            None => fill(place, text)?,
+    let (first, head) = (first_place(bytes), Head::of(bytes));
+    for place in first..first + PROBES {
+        let Some(name) = NAMES[place % NAMES_MAX].get() else {
+            return intern(text);
         };
-        if Head::of(name.text.as_bytes()) == head && same_after_head(name.text.as_bytes(), bytes) {
-            return Some(Key(Form::Interned { length: short_length(bytes), head, name }));
+        if name.head == head && same_after_head(name.text.as_bytes(), bytes) {
+            return Some(name.key());
         }
     }
     None
 }
 
-/// Puts the name of a field into a free place, and returns the name that got the place.
+/// Gives the name of a field a free place, unless another thread is faster.
 #[inline(never)]
-fn fill(place: &'static OnceLock<Box<Name>>, text: &str) -> Option<&'static Name> {
-    let name = || {
+fn intern(text: &str) -> Option<Key> {
+    if !is_field_name(text) {
+        return None;
+    }
+    let new = || {
         let mut printed = [0; PRINTED_BYTES];
-        printed.iter_mut().zip(format!("\"{text}\":").bytes()).for_each(|(place, byte)| *place = byte);
-        Box::new(Name { text: text.to_owned(), printed })
+        printed
+            .iter_mut()
+            .zip(format!("\"{text}\":").bytes())
+            .for_each(|(place, byte)| *place = byte);
+        Box::new(Name {
+            text: text.to_owned(),
+            head: Head::of(text.as_bytes()),
+            printed,
+        })
     };
-    is_field_name(text).then(|| &**place.get_or_init(name))
+    let first = first_place(text.as_bytes());
+    let mut names = (first..first + PROBES).map(|place| NAMES[place % NAMES_MAX].get_or_init(new));
+    names.find(|name| name.text == text).map(|name| name.key())
 }
 
 /// Keys with digits or punctuation are mostly data, such as uids and names of files, and would fill the table.
 fn is_field_name(text: &str) -> bool {
     matches!(text, "." | "fieldsV1")
-        || text.strip_prefix("f:").unwrap_or(text).bytes().all(|byte| byte.is_ascii_alphabetic())
+        || text
+            .strip_prefix("f:")
+            .unwrap_or(text)
+            .bytes()
+            .all(|byte| byte.is_ascii_alphabetic())
 }
 
 impl From<&str> for Key {
@@ -264,7 +321,9 @@ impl PartialEq for Key {
             (Form::Interned { name: one, .. }, Form::Interned { name: other, .. }) => {
                 std::ptr::eq(*one, *other)
             }
-            (Form::Allocated { text: one, .. }, Form::Allocated { text: other, .. }) => one == other,
+            (Form::Allocated { text: one, .. }, Form::Allocated { text: other, .. }) => {
+                one == other
+            }
             _ => false,
         }
     }
@@ -275,10 +334,18 @@ impl Eq for Key {}
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.head().0.swap_bytes().cmp(&other.head().0.swap_bytes()).then_with(|| {
-            let (one, other): (&String, &String) = (self, other);
-            if std::ptr::eq(one, other) { Ordering::Equal } else { one.cmp(other) }
-        })
+        self.head()
+            .0
+            .swap_bytes()
+            .cmp(&other.head().0.swap_bytes())
+            .then_with(|| {
+                let (one, other): (&String, &String) = (self, other);
+                if std::ptr::eq(one, other) {
+                    Ordering::Equal
+                } else {
+                    one.cmp(other)
+                }
+            })
     }
 }
 
@@ -310,14 +377,33 @@ impl fmt::Display for Key {
 #[test]
 fn names_are_interned_until_the_table_is_full() {
     let is_interned = |key: &Key| matches!(key.0, Form::Interned { .. });
-    assert!(std::ptr::eq::<String>(&*Key::from("f:metadata"), &*Key::from("f:metadata".to_owned())));
-    assert!(["pod-1", "a\"b", &"a".repeat(100)].into_iter().all(|text| !is_interned(&text.into())));
-    let name =
-        |number: usize| String::from_iter(number.to_string().bytes().map(|digit| char::from(digit + 49)));
-    let keys: Vec<Key> = (0..3 * NAMES_MAX).map(|number| name(number).into()).collect();
+    assert!(std::ptr::eq::<String>(
+        &*Key::from("f:metadata"),
+        &*Key::from("f:metadata".to_owned())
+    ));
     assert!(
-        keys.iter().enumerate().all(|(number, key)| **key == name(number) && *key == name(number).into())
+        ["pod-1", "a\"b", &"a".repeat(100)]
+            .into_iter()
+            .all(|text| !is_interned(&text.into()))
     );
-    assert!((NAMES_MAX / 2..NAMES_MAX).contains(&keys.iter().filter(|key| is_interned(key)).count()));
+    let name = |number: usize| {
+        String::from_iter(
+            number
+                .to_string()
+                .bytes()
+                .map(|digit| char::from(digit + 49)),
+        )
+    };
+    let keys: Vec<Key> = (0..3 * NAMES_MAX)
+        .map(|number| name(number).into())
+        .collect();
+    assert!(
+        keys.iter()
+            .enumerate()
+            .all(|(number, key)| **key == name(number) && *key == name(number).into())
+    );
+    assert!(
+        (NAMES_MAX / 2..NAMES_MAX).contains(&keys.iter().filter(|key| is_interned(key)).count())
+    );
     assert_eq!(size_of::<Key>(), 16);
 }

@@ -21,7 +21,7 @@ pub use from_typed::to_value;
 pub use key::Key;
 pub use outline::Outline;
 pub use print::Printer;
-pub use read::{parse, parse_lazily};
+pub use read::{parse, parse_checked, parse_lazily, parse_printed};
 pub use text::{plain_len, write_str};
 pub use to_typed::from_value;
 pub use value::Value;

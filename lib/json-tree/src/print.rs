@@ -13,6 +13,8 @@ pub struct Printer<'a> {
     pub out: &'a mut Vec<u8>,
     /// What has been printed.
     pub outline: Outline,
+    /// Whether `-0.0` has been printed. It equals a number with another text, so no map that contains it may keep its text.
+    pub has_negative_zero: bool,
 }
 
 impl Value {
@@ -33,7 +35,11 @@ impl<'a> Printer<'a> {
     /// A printer that has printed nothing.
     #[inline]
     pub fn new(out: &'a mut Vec<u8>) -> Self {
-        Self { out, outline: Outline::default() }
+        Self {
+            out,
+            outline: Outline::default(),
+            has_negative_zero: false,
+        }
     }
 
     /// Prints a key, a colon and a value.
@@ -46,6 +52,10 @@ impl<'a> Printer<'a> {
     fn value(&mut self, value: &Value, level: usize) {
         match value {
             Value::String(text) => write_str(text, self.out),
+            Value::Object(members) if members.is_empty() => {
+                self.outline.depth = self.outline.depth.max(level + 1);
+                self.out.extend_from_slice(b"{}");
+            }
             Value::Object(members) => self.map(members, level),
             Value::Array(items) => self.list(items, level),
             other => self.scalar(other),
@@ -56,7 +66,10 @@ impl<'a> Printer<'a> {
     fn scalar(&mut self, value: &Value) {
         match value {
             Value::Number(number) => {
-                serde_json::to_writer(&mut *self.out, number).expect("writing into memory does not fail");
+                self.has_negative_zero |=
+                    number.is_f64() && number.as_f64().map(f64::to_bits) == Some(1 << 63);
+                serde_json::to_writer(&mut *self.out, number)
+                    .expect("writing into memory does not fail");
             }
             Value::Bool(true) => self.out.extend_from_slice(b"true"),
             Value::Bool(false) => self.out.extend_from_slice(b"false"),
@@ -130,7 +143,8 @@ impl Serialize for Map {
 impl fmt::Display for Value {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         if formatter.alternate() {
-            return formatter.write_str(&serde_json::to_string_pretty(self).map_err(|_| fmt::Error)?);
+            return formatter
+                .write_str(&serde_json::to_string_pretty(self).map_err(|_| fmt::Error)?);
         }
         let mut text = Vec::with_capacity(128);
         self.write(&mut text);

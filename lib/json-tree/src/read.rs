@@ -7,6 +7,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
+use crate::outline::{check, trust};
 use crate::value::map::Member;
 use crate::value::map::lazy::{lazy_tree, whole_tree};
 use crate::{Key, Map, Value};
@@ -23,7 +24,10 @@ const PRINTED_DEPTH_MAX: usize = 4 * DEPTH_MAX;
 pub fn parse(text: &[u8]) -> serde_json::Result<Value> {
     // One check of the whole text is faster than one for each string.
     let text = std::str::from_utf8(text).map_err(Error::custom)?;
-    whole_tree(text, DEPTH_MAX).map_or_else(|| serde_json::from_str(text), Ok)
+    check(text, DEPTH_MAX).map_or_else(
+        || serde_json::from_str(text),
+        |(spans, _)| Ok(whole_tree(text, &spans)),
+    )
 }
 
 /// Like [`parse`], but a map that is in the form in which it would be printed keeps its text, and parses its members at the first
@@ -32,24 +36,61 @@ pub fn parse(text: &[u8]) -> serde_json::Result<Value> {
 /// # Errors
 /// Those of [`parse`]. The whole text is checked at once.
 pub fn parse_lazily(text: Bytes) -> serde_json::Result<Value> {
-    parse_lazily_within(text, DEPTH_MAX)
+    parse_checked(text).map(|(tree, _)| tree)
 }
 
-fn parse_lazily_within(text: Bytes, depth_max: usize) -> serde_json::Result<Value> {
+/// Like [`parse_lazily`]. It also returns whether [`parse_printed`] can read the same text.
+///
+/// # Errors
+/// Those of [`parse`].
+pub fn parse_checked(text: Bytes) -> serde_json::Result<(Value, bool)> {
+    parse_within(text, DEPTH_MAX)
+}
+
+fn parse_within(text: Bytes, depth_max: usize) -> serde_json::Result<(Value, bool)> {
     let text = String::from_utf8(text.into()).map_err(Error::custom)?;
-    lazy_tree(text, depth_max).or_else(|text| serde_json::from_str(&text))
+    let Some((spans, outline)) = check(&text, depth_max) else {
+        return Ok((serde_json::from_str(&text)?, false));
+    };
+    let is_printed = spans.iter().skip(1).all(|span| span.count > 0);
+    Ok((lazy_tree(text, spans, outline), is_printed))
+}
+
+/// Like [`parse_lazily`], without a check. The text must be what a [`Printer`](crate::Printer) has written, without a negative
+/// zero. Only the keys of the outermost map may be in any order. Any other text gives a wrong tree or a panic.
+pub fn parse_printed(text: Bytes) -> Value {
+    let text = String::from_utf8(text.into()).expect("a printer writes UTF-8");
+    let (mut spans, outline) = trust(&text);
+    if let Some(outermost) = spans.first_mut().filter(|_| text.starts_with('{')) {
+        outermost.count = 0;
+    }
+    debug_assert!(
+        check(&text, PRINTED_DEPTH_MAX).is_some_and(|(own, _)| own.get(1..) == spans.get(1..))
+    );
+    lazy_tree(text, spans, outline)
 }
 
 impl Map {
-    /// [`parse_lazily`] for a map that the caller has printed.
+    /// [`parse_lazily`] for a text that is known to be a map.
     ///
     /// # Panics
     /// The text is not the JSON of a map, or has more than 500 levels.
     pub fn from_text(text: Bytes) -> Self {
-        match parse_lazily_within(text, PRINTED_DEPTH_MAX) {
-            Ok(Value::Object(members)) => members,
+        match parse_within(text, PRINTED_DEPTH_MAX) {
+            Ok((Value::Object(members), _)) => members,
             other => panic!("the text is no map: {:?}", other.err()),
         }
+    }
+
+    /// [`parse_printed`] for a map in which all keys ascend.
+    pub fn from_printed(text: Bytes) -> Self {
+        let text = String::from_utf8(text.into()).expect("a printer writes UTF-8");
+        let (spans, outline) = trust(&text);
+        debug_assert!(check(&text, PRINTED_DEPTH_MAX).is_some_and(|(own, _)| own == spans));
+        let Value::Object(members) = lazy_tree(text, spans, outline) else {
+            panic!("the text is no map")
+        };
+        members
     }
 }
 

@@ -1,13 +1,18 @@
 //! Strings and numbers in the one form in which this crate and `serde_json` print them. Strings are searched 16 bytes at a time.
 
-use std::borrow::Cow;
-
 use serde_json::Number;
 use wide::u8x16;
 
 /// The characters that have a short escape, each with the letter after its backslash.
-const SHORT_ESCAPES: [(u8, u8); 7] =
-    [(b'"', b'"'), (b'\\', b'\\'), (b'\n', b'n'), (b'\t', b't'), (b'\r', b'r'), (8, b'b'), (12, b'f')];
+const SHORT_ESCAPES: [(u8, u8); 7] = [
+    (b'"', b'"'),
+    (b'\\', b'\\'),
+    (b'\n', b'n'),
+    (b'\t', b't'),
+    (b'\r', b'r'),
+    (8, b'b'),
+    (12, b'f'),
+];
 const HEX: &[u8; 16] = b"0123456789abcdef";
 /// Any number with this many digits fits into 63 bits.
 const DIGITS_MAX: usize = 18;
@@ -35,7 +40,12 @@ fn plain_end_of_tail(text: &[u8], at: usize) -> usize {
     let rest = text.len() - at;
     match text.last_chunk() {
         Some(block) => at + (specials(*block) >> (16 - rest) | 1 << rest).trailing_zeros() as usize,
-        None => at + text[at..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..0x20)).count(),
+        None => {
+            at + text[at..]
+                .iter()
+                .take_while(|byte| !matches!(byte, b'"' | b'\\' | ..0x20))
+                .count()
+        }
     }
 }
 
@@ -44,7 +54,8 @@ fn plain_end_of_tail(text: &[u8], at: usize) -> usize {
 fn specials(block: [u8; 16]) -> u32 {
     let block = u8x16::new(block);
     let controls = block.min(u8x16::new([0x1f; 16])).cmp_eq(block);
-    let found = block.cmp_eq(u8x16::new([b'"'; 16])) | block.cmp_eq(u8x16::new([b'\\'; 16])) | controls;
+    let found =
+        block.cmp_eq(u8x16::new([b'"'; 16])) | block.cmp_eq(u8x16::new([b'\\'; 16])) | controls;
     found.move_mask().cast_unsigned()
 }
 
@@ -61,29 +72,33 @@ fn is_plain(text: &[u8]) -> bool {
         block[..4].copy_from_slice(first);
         block[4..8].copy_from_slice(last);
     } else {
-        return !text.iter().any(|byte| matches!(byte, b'"' | b'\\' | ..0x20));
+        return !text
+            .iter()
+            .any(|byte| matches!(byte, b'"' | b'\\' | ..0x20));
     }
     specials(block) == 0
 }
 
 /// Appends a string of JSON, with its quotes.
 pub fn write_str(text: &str, out: &mut Vec<u8>) {
-    out.push(b'"');
-    if is_plain(text.as_bytes()) {
-        out.extend_from_slice(text.as_bytes());
-    } else {
-        write_escaped(text.as_bytes(), out);
+    if !is_plain(text.as_bytes()) {
+        return write_escaped(text.as_bytes(), out);
     }
+    out.push(b'"');
+    out.extend_from_slice(text.as_bytes());
     out.push(b'"');
 }
 
 #[inline(never)]
 fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
     let mut at = 0;
+    out.push(b'"');
     loop {
         let end = plain_end(text, at);
         out.extend_from_slice(&text[at..end]);
-        let Some(&byte) = text.get(end) else { return };
+        let Some(&byte) = text.get(end) else {
+            return out.push(b'"');
+        };
         match SHORT_ESCAPES.iter().find(|(plain, _)| *plain == byte) {
             Some((_, letter)) => out.extend_from_slice(&[b'\\', *letter]),
             None => {
@@ -100,7 +115,11 @@ fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
 #[inline]
 pub(crate) fn string_end(text: &[u8], at: usize) -> Option<usize> {
     let end = plain_end(text, at);
-    if *text.get(end)? == b'"' { Some(end) } else { escaped_string_end(text, end) }
+    if *text.get(end)? == b'"' {
+        Some(end)
+    } else {
+        escaped_string_end(text, end)
+    }
 }
 
 #[inline(never)]
@@ -114,38 +133,55 @@ fn escaped_string_end(text: &[u8], mut at: usize) -> Option<usize> {
 /// The character and the length of the escape with which a text starts.
 #[inline]
 fn escape(text: &[u8]) -> Option<(u8, usize)> {
+    if text.starts_with(b"\\\"") {
+        Some((b'"', 2))
+    } else {
+        rare_escape(text)
+    }
+}
+
+#[inline(never)]
+fn rare_escape(text: &[u8]) -> Option<(u8, usize)> {
     match *text {
-        [b'\\', b'"', ..] => Some((b'"', 2)),
         [b'\\', b'u', b'0', b'0', high @ (b'0' | b'1'), low, ..] => {
             let byte = (high - b'0') << 4 | HEX.iter().position(|digit| *digit == low)? as u8;
-            SHORT_ESCAPES.iter().all(|(plain, _)| *plain != byte).then_some((byte, 6))
+            SHORT_ESCAPES
+                .iter()
+                .all(|(plain, _)| *plain != byte)
+                .then_some((byte, 6))
         }
-        [b'\\', letter, ..] => {
-            SHORT_ESCAPES.iter().find(|(_, own)| *own == letter).map(|(plain, _)| (*plain, 2))
-        }
+        [b'\\', letter, ..] => SHORT_ESCAPES
+            .iter()
+            .find(|(_, own)| *own == letter)
+            .map(|(plain, _)| (*plain, 2)),
         _ => None,
     }
 }
 
-/// The content of a string that [`string_end`] has accepted, and the position after its last quote.
+/// The content of a string that [`string_end`] accepts, unless it has escapes.
 #[inline]
-pub(crate) fn read_string(text: &str, at: usize) -> (Cow<'_, str>, usize) {
+pub(crate) fn plain_string(text: &str, at: usize) -> Option<&str> {
     let end = plain_end(text.as_bytes(), at);
-    if text.as_bytes()[end] == b'"' {
-        return (Cow::Borrowed(&text[at..end]), end + 1);
+    if *text.as_bytes().get(end)? == b'"' {
+        text.get(at..end)
+    } else {
+        None
     }
-    let (content, after) = unescape(text, at);
-    (Cow::Owned(content), after)
 }
 
+/// The content of any string that [`string_end`] accepts, and the position after its last quote.
 #[inline(never)]
-fn unescape(text: &str, mut at: usize) -> (String, usize) {
+pub(crate) fn unescape(text: &str, mut at: usize) -> (String, usize) {
     let bytes = text.as_bytes();
-    let mut content = String::with_capacity(string_end(bytes, at).map_or(0, |end| end - at));
+    let mut content = String::with_capacity(32);
     loop {
         let end = plain_end(bytes, at);
         content.push_str(&text[at..end]);
-        let Some((byte, length)) = escape(&bytes[end..]) else { return (content, end + 1) };
+        let Some((byte, length)) = escape(&bytes[end..]) else {
+            // Growth may have doubled a long text, which a tree keeps.
+            content.shrink_to(content.len() + 64);
+            return (content, end + 1);
+        };
         content.push(char::from(byte));
         at = end + length;
     }

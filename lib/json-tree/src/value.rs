@@ -10,6 +10,8 @@ use crate::Map;
 /// A JSON value.
 #[allow(missing_docs, reason = "the types of JSON")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+// With a tag of one byte, a value would be moved in many small pieces.
+#[repr(u64)]
 pub enum Value {
     #[default]
     Null,
@@ -67,13 +69,21 @@ impl Value {
     /// The items of a list, for changes.
     #[inline]
     pub fn as_array_mut(&mut self) -> Option<&mut Vec<Value>> {
-        if let Self::Array(items) = self { Some(items) } else { None }
+        if let Self::Array(items) = self {
+            Some(items)
+        } else {
+            None
+        }
     }
 
     /// The members of a map, for changes.
     #[inline]
     pub fn as_object_mut(&mut self) -> Option<&mut Map> {
-        if let Self::Object(members) = self { Some(members) } else { None }
+        if let Self::Object(members) = self {
+            Some(members)
+        } else {
+            None
+        }
     }
 
     /// Returns the value, and leaves null in its place.

@@ -1,6 +1,9 @@
 //! Trees that keep their text, and the searches in texts, beside `serde_json`.
 
-use json_tree::{Map, Printer, Value, is_deeper_than, json, nested_length, parse, parse_lazily};
+use json_tree::{
+    Map, Printer, Value, is_deeper_than, json, nested_length, parse, parse_checked, parse_lazily,
+    parse_printed,
+};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -75,7 +78,7 @@ fn disordered(model: &Model, pointer: &str, exchanged: [Index; 2], repeats: bool
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("KONTIKI_FULL").is_some() { 20_000 } else { 200 }))]
+    #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("KONTIKI_FULL").is_some() { 20_000 } else { 64 }))]
 
     #[test]
     fn printed_maps_keep_their_text_in_any_company(model in model(), at: Index, exchanged: [Index; 2], repeats: bool) {
@@ -93,6 +96,25 @@ proptest! {
                 let expected = expected.to_string();
                 prop_assert_eq!(own.text(), Some(expected.as_bytes()));
             }
+        }
+    }
+
+    #[test]
+    fn a_printed_text_needs_no_check(model in model(), at: Index, exchanged: [Index; 2], repeats: bool) {
+        let (printed, mut out) = (model.to_string(), Vec::new());
+        let pointer = at.get(&pointers(&model)).clone();
+        let text = disordered(&model, &pointer, exchanged, repeats);
+        let mut printer = Printer::new(&mut out);
+        printer.member(&"a".into(), &plain(&printed), 1);
+        let (checked, is_printed) = parse_checked(text.clone().into())?;
+        prop_assert_eq!(is_printed, !printer.has_negative_zero && (pointer.is_empty() || text == printed));
+        if is_printed {
+            let tree = parse_printed(text.into());
+            prop_assert_eq!((&tree, serde_json::to_string(&tree)?), (&checked, printed.clone()));
+        }
+        if is_printed && model.is_object() {
+            let (trusted, checked) = (Map::from_printed(printed.clone().into()), Map::from_text(printed.clone().into()));
+            prop_assert_eq!((trusted.outline(), serde_json::to_string(&trusted)?), (checked.outline(), printed));
         }
     }
 

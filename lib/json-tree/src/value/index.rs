@@ -28,13 +28,7 @@ impl Value {
 
     /// The value at a path of keys with dots between them, such as `spec.nodeName`.
     pub fn at(&self, path: &str) -> Option<&Value> {
-        // The path is not split: the key that matches tells where the next name starts.
-        let (mut parent, mut path) = (self, path.as_bytes());
-        loop {
-            let (value, length) = parent.as_object()?.get_first_of(path)?;
-            let Some(rest) = path.get(length + 1..) else { return Some(value) };
-            (parent, path) = (value, rest);
-        }
+        self.as_object()?.at(path.as_bytes())
     }
 
     /// The value at a JSON pointer (RFC 6901).
@@ -67,7 +61,9 @@ impl Index for str {
         if parent.is_null() {
             *parent = Map::new().into();
         }
-        let Value::Object(members) = parent else { panic!("cannot set {self:?} in a value that is no map") };
+        let Value::Object(members) = parent else {
+            panic!("cannot set {self:?} in a value that is no map")
+        };
         members.entry(self).or_insert(Value::Null)
     }
 }
@@ -82,7 +78,8 @@ impl Index for usize {
     }
 
     fn place<'a>(&self, parent: &'a mut Value) -> &'a mut Value {
-        self.find_mut(parent).unwrap_or_else(|| panic!("cannot set item {self}, which does not exist"))
+        self.find_mut(parent)
+            .unwrap_or_else(|| panic!("cannot set item {self}, which does not exist"))
     }
 }
 
@@ -129,7 +126,8 @@ impl ops::Index<&str> for Map {
     type Output = Value;
 
     fn index(&self, key: &str) -> &Value {
-        self.get(key).unwrap_or_else(|| panic!("the map has no key {key:?}"))
+        self.get(key)
+            .unwrap_or_else(|| panic!("the map has no key {key:?}"))
     }
 }
 
@@ -137,11 +135,17 @@ fn steps(pointer: &str) -> Option<impl Iterator<Item = std::borrow::Cow<'_, str>
     let mut steps = pointer.split('/');
     steps.next().filter(|before| before.is_empty())?;
     Some(steps.map(|step| {
-        if step.contains('~') { step.replace("~1", "/").replace("~0", "~").into() } else { step.into() }
+        if step.contains('~') {
+            step.replace("~1", "/").replace("~0", "~").into()
+        } else {
+            step.into()
+        }
     }))
 }
 
 /// A position in a list has no sign and no leading zero.
 fn position(step: &str) -> Option<usize> {
-    step.parse().ok().filter(|_| step == "0" || !step.starts_with(['0', '+']))
+    step.parse()
+        .ok()
+        .filter(|_| step == "0" || !step.starts_with(['0', '+']))
 }

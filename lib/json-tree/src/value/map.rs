@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, btree_map};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use crate::key::Head;
 use crate::{Key, Outline, Value};
 use few::{FEW_MAX, Few};
 use iter::{Iter, IterMut, Members, MembersMut};
@@ -42,14 +43,23 @@ impl Map {
 
     /// An empty map with room for members.
     pub fn with_capacity(members: usize) -> Self {
-        Self::from_sorted(std::iter::empty(), members)
+        Self(if members == 0 {
+            Form::None
+        } else {
+            Form::Few(Few::with_capacity(members))
+        })
     }
 
     /// A map of members whose keys ascend, with room for `spare` more.
-    pub fn from_sorted(members: impl ExactSizeIterator<Item = (Key, Value)>, spare: usize) -> Self {
+    pub fn from_sorted(
+        mut members: impl ExactSizeIterator<Item = (Key, Value)>,
+        spare: usize,
+    ) -> Self {
         Self(match members.len() {
             0 if spare == 0 => Form::None,
-            0..=FEW_MAX => Form::Few(Few::new(members, spare)),
+            count @ 0..=FEW_MAX => Form::Few(Few::from_fn(count, spare, || {
+                members.next().expect("the length is exact")
+            })),
             _ => many(members.collect()),
         })
     }
@@ -109,27 +119,40 @@ impl Map {
     /// The text of a map that was [read lazily](crate::parse_lazily) and is unchanged. It is what [`Map::write`] appends.
     #[inline]
     pub fn text(&self) -> Option<&[u8]> {
-        if let Form::Lazy(lazy) = &self.0 { Some(lazy.text()) } else { None }
+        if let Form::Lazy(lazy) = &self.0 {
+            Some(lazy.text())
+        } else {
+            None
+        }
     }
 
     /// What a map that has its [text](Map::text) may contain.
     #[inline]
     pub fn outline(&self) -> Option<Outline> {
-        if let Form::Lazy(lazy) = &self.0 { Some(lazy.outline()) } else { None }
+        if let Form::Lazy(lazy) = &self.0 {
+            Some(lazy.outline())
+        } else {
+            None
+        }
     }
 
     /// The value of a key.
     pub fn get(&self, key: &str) -> Option<&Value> {
-        match &self.0 {
-            Form::Few(few) => few.find(key).map(|(_, value)| value),
-            _ => self.get_indirectly(key),
+        if let Form::Few(few) = &self.0 {
+            few.find(key).map(|(_, value)| value)
+        } else {
+            self.get_indirectly(key)
         }
     }
 
     /// A function of its own, so that the usual case saves no registers.
     #[inline(never)]
     fn get_indirectly(&self, key: &str) -> Option<&Value> {
-        self.get_key_value(key).map(|(_, value)| value)
+        match &self.0 {
+            Form::Lazy(lazy) => lazy.members().get(key),
+            Form::Many(all) => all.get(key),
+            _ => None,
+        }
     }
 
     /// The member with a key.
@@ -150,14 +173,44 @@ impl Map {
         }
     }
 
-    /// The value of the first name in a path with dots, and the length of that name.
+    /// The value at a path with dots. The path is not split: the key that matches tells where the next name starts.
     #[inline]
-    pub(crate) fn get_first_of(&self, path: &[u8]) -> Option<(&Value, usize)> {
-        match self.parsed() {
-            Form::Few(few) => few.find_first_of(path),
-            Form::Many(all) => first_of_many(all, path),
-            _ => None,
+    pub(crate) fn at(&self, path: &[u8]) -> Option<&Value> {
+        let head = Head::of_path(path);
+        if matches!(&self.0, Form::Few(few) if few.lacks(head)) {
+            None
+        } else {
+            self.follow(head, path)
         }
+    }
+
+    /// A function of its own, so that a miss saves no registers.
+    #[inline(never)]
+    fn follow(&self, mut head: Head, mut path: &[u8]) -> Option<&Value> {
+        let mut map = self;
+        loop {
+            let (value, length) = if let Form::Few(few) = &map.0 {
+                few.find_first_of(head, path)?
+            } else if let Form::Lazy(lazy) = &map.0 {
+                map = lazy.members();
+                continue;
+            } else {
+                map.first_of_many(path)?
+            };
+            let Some(rest) = path.get(length + 1..) else {
+                return Some(value);
+            };
+            (map, head, path) = (value.as_object()?, Head::of_path(rest), rest);
+        }
+    }
+
+    #[inline(never)]
+    fn first_of_many(&self, path: &[u8]) -> Option<(&Value, usize)> {
+        let Form::Many(all) = &self.0 else {
+            return None;
+        };
+        let name = std::str::from_utf8(path).ok()?.split('.').next()?;
+        Some((all.get(name)?, name.len()))
     }
 
     /// Whether a key has a value.
@@ -195,7 +248,10 @@ impl Map {
 
     /// The place of a key, which may be missing.
     pub fn entry(&mut self, key: impl Into<Key>) -> Entry<'_> {
-        Entry { map: self, key: key.into() }
+        Entry {
+            map: self,
+            key: key.into(),
+        }
     }
 
     /// Removes a key, and returns its value. If there is none, the map stays shared.
@@ -284,7 +340,11 @@ impl Map {
     /// The form that has the members. It is not lazy.
     #[inline]
     fn parsed(&self) -> &Form {
-        if let Form::Lazy(lazy) = &self.0 { &lazy.members().0 } else { &self.0 }
+        if let Form::Lazy(lazy) = &self.0 {
+            &lazy.members().0
+        } else {
+            &self.0
+        }
     }
 
     /// The same for a change.
@@ -309,7 +369,7 @@ impl Map {
     fn place(&mut self, key: Key) -> (&mut Value, bool) {
         let form = self.without_text(1);
         match form {
-            Form::None => *form = Form::Few(Few::new(std::iter::empty(), 3)),
+            Form::None => *form = Form::Few(Few::with_capacity(3)),
             Form::Few(few) if few.len() == FEW_MAX && few.find_key(&key).is_none() => {
                 *form = many(few.take_members());
             }
@@ -329,12 +389,6 @@ impl Map {
 
 fn many(members: Vec<Member>) -> Form {
     Form::Many(Arc::new(members.into_iter().collect()))
-}
-
-#[cold]
-fn first_of_many<'a>(all: &'a BTreeMap<Key, Value>, path: &[u8]) -> Option<(&'a Value, usize)> {
-    let name = std::str::from_utf8(path).ok()?.split('.').next()?;
-    Some((all.get(name)?, name.len()))
 }
 
 impl<'a> Entry<'a> {

@@ -18,28 +18,44 @@ pub(super) struct Few {
     /// The [bits](Head::bit) of all keys that were ever added. Most lookups are for absent fields, and end here.
     filter: u32,
     /// The number of places in use, which come first.
-    used: u8,
+    used: u16,
     /// Its unused values distinguish the forms of a map, which so stays at 24 bytes.
     _niche: bool,
 }
 
 impl Few {
     /// Takes up to [`FEW_MAX`] members whose keys ascend.
-    pub(super) fn new(mut members: impl ExactSizeIterator<Item = Member>, spare: usize) -> Self {
-        let (length, mut filter, mut used) = (members.len(), 0, 0);
-        let next = |_| match members.next() {
-            Some(member) => {
-                filter |= member.0.head().bit();
-                used += 1;
-                member
-            }
-            None => FREE,
-        };
+    #[inline]
+    pub(super) fn from_fn(count: usize, spare: usize, mut next: impl FnMut() -> Member) -> Self {
         // An array is collected without a copy only from an iterator whose length the standard library trusts.
-        let places = (0..length.saturating_add(spare).min(FEW_MAX)).map(next).collect();
-        let few = Self { places, filter, used, _niche: false };
-        debug_assert!(few.members().is_sorted_by(|one, next| one.0 < next.0), "the keys do not ascend");
-        few
+        let places = 0..count.saturating_add(spare).min(FEW_MAX);
+        Self::of(
+            places
+                .map(|at| if at < count { next() } else { FREE })
+                .collect(),
+            count,
+        )
+    }
+
+    pub(super) fn with_capacity(places: usize) -> Self {
+        Self::from_fn(0, places, || FREE)
+    }
+
+    fn of(places: Arc<[Member]>, used: usize) -> Self {
+        let members = &places[..used];
+        debug_assert!(
+            members.is_sorted_by(|one, next| one.0 < next.0),
+            "the keys do not ascend"
+        );
+        let filter = members
+            .iter()
+            .fold(0, |filter, (key, _)| filter | key.head().bit());
+        Self {
+            places,
+            filter,
+            used: used as u16,
+            _niche: false,
+        }
     }
 
     #[inline]
@@ -54,7 +70,7 @@ impl Few {
 
     #[inline]
     pub(super) fn members(&self) -> &[Member] {
-        self.places.get(..self.len()).unwrap_or_default()
+        &self.places[..self.len().min(self.places.len())]
     }
 
     pub(super) fn members_mut(&mut self) -> &mut [Member] {
@@ -71,33 +87,40 @@ impl Few {
     #[inline]
     pub(super) fn find(&self, key: &str) -> Option<&Member> {
         let head = Head::of(key.as_bytes());
-        self.candidates(head).find(|(own, _)| own.head() == head && own.continues_as(key.as_bytes()))
+        self.candidates(head)?
+            .find(|(own, _)| own.head() == head && own.continues_as(key.as_bytes()))
     }
 
     #[inline]
     pub(super) fn position(&self, key: &str) -> Option<usize> {
         let head = Head::of(key.as_bytes());
-        self.candidates(head).position(|(own, _)| own.head() == head && own.continues_as(key.as_bytes()))
+        self.candidates(head)?
+            .position(|(own, _)| own.head() == head && own.continues_as(key.as_bytes()))
     }
 
     #[inline]
     pub(super) fn find_key(&self, key: &Key) -> Option<&Member> {
         let head = key.head();
-        self.candidates(head).find(|(own, _)| own.head() == head && own == key)
+        self.candidates(head)?
+            .find(|(own, _)| own.head() == head && own == key)
     }
 
-    /// The value of the first name in a path with dots, and the length of that name.
+    /// The value of the first name in a path with dots, and the length of that name, which has this head.
     #[inline]
-    pub(super) fn find_first_of(&self, path: &[u8]) -> Option<(&Value, usize)> {
-        let head = Head::of_path(path);
-        let mut alike = self.candidates(head).filter(|(own, _)| own.head() == head);
+    pub(super) fn find_first_of(&self, head: Head, path: &[u8]) -> Option<(&Value, usize)> {
+        let mut alike = self.candidates(head)?.filter(|(own, _)| own.head() == head);
         alike.find_map(|(own, value)| Some((value, own.length_in(path)?)))
     }
 
-    /// All members, or none if no key has this head.
+    /// Whether it is certain that no key has this head.
     #[inline]
-    fn candidates(&self, head: Head) -> std::slice::Iter<'_, Member> {
-        if self.filter & head.bit() == 0 { [].iter() } else { self.members().iter() }
+    pub(super) fn lacks(&self, head: Head) -> bool {
+        self.filter & head.bit() == 0
+    }
+
+    #[inline]
+    fn candidates(&self, head: Head) -> Option<std::slice::Iter<'_, Member>> {
+        (!self.lacks(head)).then(|| self.members().iter())
     }
 
     /// The value of a key, and whether it has just been added as null. A new key must not exceed [`FEW_MAX`].

@@ -1,11 +1,11 @@
 //! Maps that keep their text and parse one level of it at the first access, and the parser for texts that have been checked.
 
-use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
+use super::few::{FEW_MAX, Few};
 use super::{Form, Map};
-use crate::outline::{Outline, Span, check};
-use crate::text::{read_number, read_string};
+use crate::outline::{Outline, Span};
+use crate::text::{plain_string, read_number, unescape};
 use crate::{Key, Value};
 
 /// A checked text, which all of its lazy maps share.
@@ -24,16 +24,30 @@ pub(super) struct Lazy {
     members: OnceLock<Map>,
 }
 
-/// The tree of a text, with lazy maps. Returns the text if [`check`] does not accept it.
-pub(crate) fn lazy_tree(text: String, depth_max: usize) -> Result<Value, String> {
-    let Some((spans, outline)) = check(&text, depth_max) else { return Err(text) };
-    Ok(Parser::lazy(&Arc::new(Document { text, spans, outline }), 0, 0).value())
+/// The tree of a text with these spans, in which maps are lazy.
+pub(crate) fn lazy_tree(text: String, spans: Vec<Span>, outline: Outline) -> Value {
+    Parser::lazy(
+        &Arc::new(Document {
+            text,
+            spans,
+            outline,
+        }),
+        0,
+        0,
+    )
+    .value()
 }
 
-/// The whole tree of a text, if [`check`] accepts it.
-pub(crate) fn whole_tree(text: &str, depth_max: usize) -> Option<Value> {
-    let (spans, _) = check(text, depth_max)?;
-    Some(Parser { text, spans: &spans, document: None, at: 0, span: 0 }.value())
+/// The whole tree of a text with these spans.
+pub(crate) fn whole_tree(text: &str, spans: &[Span]) -> Value {
+    Parser {
+        text,
+        spans,
+        document: None,
+        at: 0,
+        span: 0,
+    }
+    .value()
 }
 
 impl Lazy {
@@ -96,12 +110,34 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     fn lazy(document: &'a Arc<Document>, at: usize, span: usize) -> Self {
-        Self { text: &document.text, spans: &document.spans, document: Some(document), at, span }
+        Self {
+            text: &document.text,
+            spans: &document.spans,
+            document: Some(document),
+            at,
+            span,
+        }
     }
 
+    #[expect(
+        clippy::inline_always,
+        reason = "most values are short strings, which a call would copy twice"
+    )]
+    #[inline(always)]
     fn value(&mut self) -> Value {
+        if self.text.as_bytes()[self.at] == b'"'
+            && let Some(content) = plain_string(self.text, self.at + 1)
+        {
+            self.at += content.len() + 2;
+            return Value::String(content.to_owned());
+        }
+        self.other_value()
+    }
+
+    #[inline(never)]
+    fn other_value(&mut self) -> Value {
         let (value, length) = match self.text.as_bytes()[self.at..] {
-            [b'"', ..] => return Value::String(self.string(self.at).into_owned()),
+            [b'"', ..] => return Value::String(self.escaped_string(self.at)),
             [b'{', b'}', ..] => (Value::Object(Map::new()), 2),
             [b'{', ..] => return Value::Object(self.skip_map().unwrap_or_else(|| self.map(0))),
             [b'[', b']', ..] => (Value::Array(Vec::new()), 2),
@@ -110,7 +146,8 @@ impl<'a> Parser<'a> {
             [b'f', ..] => (Value::Bool(false), 5),
             [b'n', ..] => (Value::Null, 4),
             _ => {
-                let (number, end) = read_number(self.text, self.at).expect("the text has been checked");
+                let (number, end) =
+                    read_number(self.text, self.at).expect("the text has been checked");
                 (Value::Number(number), end - self.at)
             }
         };
@@ -118,10 +155,9 @@ impl<'a> Parser<'a> {
         value
     }
 
-    #[inline]
-    fn string(&mut self, quote: usize) -> Cow<'a, str> {
+    fn escaped_string(&mut self, quote: usize) -> String {
         let content;
-        (content, self.at) = read_string(self.text, quote + 1);
+        (content, self.at) = unescape(self.text, quote + 1);
         content
     }
 
@@ -129,7 +165,12 @@ impl<'a> Parser<'a> {
     fn skip_map(&mut self) -> Option<Map> {
         let span = self.spans[self.span];
         let document = self.document.filter(|_| span.count > 0)?.clone();
-        let lazy = Lazy { document, start: self.at as u32, span: self.span as u32, members: OnceLock::new() };
+        let lazy = Lazy {
+            document,
+            start: self.at as u32,
+            span: self.span as u32,
+            members: OnceLock::new(),
+        };
         (self.at, self.span) = (span.end as usize, span.next as usize);
         Some(Map(Form::Lazy(Arc::new(lazy))))
     }
@@ -138,23 +179,34 @@ impl<'a> Parser<'a> {
     fn map(&mut self, spare: usize) -> Map {
         let Span { count, end, .. } = self.spans[self.span];
         self.span += 1;
-        let map = if count > 0 {
-            Map::from_sorted((0..count).map(|_| self.member()), spare)
-        } else {
-            let mut members = Vec::with_capacity(8);
-            while self.at + 1 < end as usize {
-                members.push(self.member());
-            }
-            Map::split_off(&mut members, 0)
+        let map = match count as usize {
+            count @ 1..=FEW_MAX => Map(Form::Few(Few::from_fn(count, spare, || self.member()))),
+            _ => self.any_map(end as usize),
         };
         self.at += 1;
         map
     }
 
+    #[inline(never)]
+    fn any_map(&mut self, end: usize) -> Map {
+        let mut members = Vec::with_capacity(8);
+        while self.at + 1 < end {
+            members.push(self.member());
+        }
+        Map::split_off(&mut members, 0)
+    }
+
     /// Reads a member and the brace or comma before it.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "the member is built in its place")]
+    #[inline(always)]
     fn member(&mut self) -> (Key, Value) {
-        let key = self.string(self.at + 1).into();
+        let key = match plain_string(self.text, self.at + 2) {
+            Some(name) => {
+                self.at += name.len() + 3;
+                name.into()
+            }
+            None => self.escaped_string(self.at + 1).into(),
+        };
         self.at += 1;
         (key, self.value())
     }
@@ -174,42 +226,71 @@ impl<'a> Parser<'a> {
 }
 
 /// The position after the value at `at` of a checked text, if it equals `value`.
+#[inline]
 fn after_value(text: &str, at: usize, value: &Value) -> Option<usize> {
+    match value {
+        Value::String(own) => after_string(text, at, own),
+        Value::Object(own) if own.is_empty() => {
+            text.as_bytes()[at..].starts_with(b"{}").then_some(at + 2)
+        }
+        Value::Object(own) => after_map(text, at, own),
+        _ => after_other(text, at, value),
+    }
+}
+
+#[inline(never)]
+fn after_other(text: &str, at: usize, value: &Value) -> Option<usize> {
     match (text.as_bytes()[at], value) {
-        (b'"', Value::String(own)) => after_string(text, at, own),
-        (b'{', Value::Object(members)) => after_map(text, at, members),
         (b'[', Value::Array(items)) => {
             let mut at = at + 1;
             for (index, item) in items.iter().enumerate() {
-                at = after_value(text, if index == 0 { at } else { after(text, at, b',')? }, item)?;
+                at = after_value(
+                    text,
+                    if index == 0 {
+                        at
+                    } else {
+                        after(text, at, b',')?
+                    },
+                    item,
+                )?;
             }
             after(text, at, b']')
         }
         (b't', Value::Bool(true)) | (b'n', Value::Null) => Some(at + 4),
         (b'f', Value::Bool(false)) => Some(at + 5),
-        (b'-' | b'0'..=b'9', Value::Number(own)) => {
-            read_number(text, at).filter(|(number, _)| number == own).map(|(_, end)| end)
-        }
+        (b'-' | b'0'..=b'9', Value::Number(own)) => read_number(text, at)
+            .filter(|(number, _)| number == own)
+            .map(|(_, end)| end),
         _ => None,
     }
 }
 
 fn after_map(text: &str, at: usize, map: &Map) -> Option<usize> {
     if let Some(own) = map.text() {
-        return text.as_bytes()[at..].starts_with(own).then_some(at + own.len());
+        return text.as_bytes()[at..]
+            .starts_with(own)
+            .then_some(at + own.len());
     }
-    let mut at = at + 1;
-    for (index, (key, value)) in map.iter().enumerate() {
-        at = after_string(text, if index == 0 { at } else { after(text, at, b',')? }, key)?;
-        at = after_value(text, at + 1, value)?;
+    let (mut at, mut before) = (at, b'{');
+    for (key, value) in map.members() {
+        at = after(text, at, std::mem::replace(&mut before, b','))?;
+        at = key
+            .after_name(text.as_bytes(), at)
+            .or_else(|| Some(after_string(text, at, key)? + 1))?;
+        at = after_value(text, at, value)?;
     }
-    after(text, at, b'}')
+    after(text, at + usize::from(before == b'{'), b'}')
 }
 
-#[inline]
+#[inline(never)]
 fn after_string(text: &str, at: usize, own: &str) -> Option<usize> {
-    let (content, end) = read_string(text, after(text, at, b'"')?);
-    (content == own).then_some(end)
+    let start = after(text, at, b'"')?;
+    match plain_string(text, start) {
+        Some(content) => (content == own).then_some(start + own.len() + 1),
+        None => Some(unescape(text, start))
+            .filter(|(content, _)| content == own)
+            .map(|(_, end)| end),
+    }
 }
 
 #[inline]
