@@ -10,23 +10,28 @@ use crate::{Object, Tree};
 /// `emptyDir: {}` is not the same as no `emptyDir`. Quantities and times are in canonical form and can be compared as
 /// text.
 pub fn semantic_equal(a: &Tree, b: &Tree) -> bool {
+    // Most trees are identical, which this comparison finds without parsing them.
+    a == b || trees_equal(a, b)
+}
+
+fn trees_equal(a: &Tree, b: &Tree) -> bool {
     match (a, b) {
         (Tree::Object(a), Tree::Object(b)) => objects_equal(a, b),
         (Tree::Array(a), Tree::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| semantic_equal(a, b))
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| trees_equal(a, b))
         }
         _ => a == b || (is_nothing(a) && is_nothing(b)),
     }
 }
 
 fn objects_equal(a: &Object, b: &Object) -> bool {
-    let covered = |from: &Object, by: &Object| {
-        from.iter().all(|(key, value)| match by.get(key) {
-            Some(other) => semantic_equal(value, other),
-            None => is_nothing(value),
-        })
+    let is_in_b = |(key, value)| match b.get_key(key) {
+        Some(other) => trees_equal(value, other),
+        None => is_nothing(value),
     };
-    covered(a, b) && b.iter().all(|(key, value)| a.contains_key(key) || is_nothing(value))
+    a.is_copy_of(b)
+        || (a.members().all(is_in_b)
+            && b.members().all(|(key, value)| is_nothing(value) || a.get_key(key).is_some()))
 }
 
 fn is_nothing(tree: &Tree) -> bool {

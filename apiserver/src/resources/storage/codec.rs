@@ -8,23 +8,22 @@ use crate::resources::catalog::Kind;
 use crate::resources::status::{ApiError, ApiResult, Cause};
 use crate::resources::storage::depth;
 use crate::resources::storage::empties;
-use crate::resources::storage::exact;
+use crate::resources::storage::layout::{Printed, attributes, write_tree};
+use crate::resources::storage::recent::RecentTexts;
 use access::seal::{AssociatedData, Keyring, SystemRandom};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use jiff::Timestamp;
 use json_tree::json;
-use mvcc::{Entry, Key, Object, Revision};
+use memchr::memmem::Finder;
+use mvcc::{Entry, Key, Object, ObjectBytes, Revision};
 use schema::Tree;
 use schema::budget::{Excess, OBJECT};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::borrow::Cow;
-use std::cell::RefCell;
-use std::collections::{BTreeSet, HashSet};
-use std::convert::Infallible;
-use std::io::Write as _;
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
 
 /// Length of `"metadata":`, which precedes the metadata object.
 const METADATA_KEY: usize = "\"metadata\":".len();
@@ -40,6 +39,8 @@ pub struct Codec {
     encrypted: Arc<ArcSwap<BTreeSet<String>>>,
     /// Whether objects that cannot be decrypted are listed by their metadata and can be deleted.
     accepts_lost: bool,
+    /// Texts that are canonical and not too deep.
+    recent: Arc<RecentTexts>,
     /// Number of trees that were made of stored bytes, for tests of what a read costs.
     #[cfg(test)]
     pub(crate) decodes: Arc<std::sync::atomic::AtomicUsize>,
@@ -78,6 +79,7 @@ impl Codec {
             keyring,
             encrypted: Arc::default(),
             accepts_lost,
+            recent: Arc::default(),
             #[cfg(test)]
             lean_decodes: Arc::default(),
             #[cfg(test)]
@@ -91,18 +93,26 @@ impl Codec {
         if let Some(why) = kind.strategy.unstorable() {
             return Err(ApiError::Internal(why));
         }
-        let stored: Cow<'_, Tree> = if kind.converts {
+        let mut stored = if kind.converts {
             Cow::Owned(kind.strategy.to_stored(tree.clone()))
         } else {
-            empties::settled(&kind.schema, Cow::Borrowed(tree))
+            Cow::Borrowed(tree)
         };
-        let attributes = attributes(kind, tree, &stored);
-        let version = kind.stored.api_version.clone();
-        let object = assemble(key, version, &kind.stored.prefix, &stored, attributes);
-        if depth::is_excessive(&object.bytes) {
+        let mut printed = Printed::of(&kind.stored.prefix, &stored);
+        if printed.outline.has_empty_list && !kind.converts {
+            stored = empties::settled(&kind.schema, stored);
+            if let Cow::Owned(settled) = &stored {
+                printed = Printed::of(&kind.stored.prefix, settled);
+            }
+        }
+        if printed.outline.depth > OBJECT.depth && depth::is_excessive(&printed.bytes) {
             return Err(ApiError::too_large(Excess::Depth(OBJECT.depth)));
         }
-        Ok(self.sealed(object))
+        if printed.is_canonical {
+            self.recent.add(&printed.bytes);
+        }
+        let (version, attributes) = (kind.stored.api_version.clone(), attributes(kind, tree, &stored));
+        Ok(self.sealed(printed.into_object(key, version, &stored, attributes)))
     }
 
     /// Sets the resources that are encrypted besides Secrets.
@@ -119,9 +129,9 @@ impl Codec {
 
     fn sealed(&self, object: Object) -> Object {
         let Some(keyring) = self.keyring_for(&object.key) else { return object };
-        let sealed = keyring.seal(bond(&object), &object.bytes, &mut SystemRandom);
+        let sealed = keyring.seal(bond(&object), &object.bytes.read(), &mut SystemRandom);
         let sealing = Keyring::id_of(&sealed).map(Arc::from);
-        Object { sealing, bytes: Bytes::copy_from_slice(&sealed), metadata: 0..0, ..object }
+        Object { sealing, bytes: Bytes::copy_from_slice(&sealed).into(), metadata: 0..0, ..object }
     }
 
     /// Whether a readable object is encrypted otherwise than a new one would be.
@@ -137,20 +147,30 @@ impl Codec {
             serde_json::Deserializer::from_slice(&bytes[start as usize..]).into_iter::<IgnoredAny>();
         rest.next().transpose().map_err(|error| ApiError::Internal(error.to_string()))?;
         let metadata = start..start + u32::try_from(rest.byte_offset()).expect("bodies are small");
-        Ok(self.sealed(Object { sealing: None, bytes, metadata, ..object.clone() }))
+        Ok(self.sealed(Object { sealing: None, bytes: bytes.into(), metadata, ..object.clone() }))
     }
 
     /// The object as a tree in the version in which it is stored, without resourceVersion.
     pub fn stored_tree(&self, object: &Object) -> ApiResult<Tree> {
         let plain = self.plain(object)?;
-        let tree =
-            if depth::is_excessive(&plain) { depth::truncated(&plain) } else { json_tree::parse(&plain) };
+        let tree = if depth::is_excessive(&plain) {
+            depth::truncated(&plain)
+        } else {
+            json_tree::parse_lazily(plain.into_owned().into())
+        };
         tree.map_err(|error| ApiError::Internal(corrupt(object, &error.to_string())))
     }
 
     /// Whether readers get only a part of the object; see [`depth`]. The bytes of a version are looked at once.
     pub fn is_too_deep(&self, entry: &Entry) -> bool {
-        let fits = |object: &Object| self.plain(object).is_ok_and(|plain| !depth::is_excessive(&plain));
+        let fits = |object: &Object| {
+            let Ok(plain) = self.plain(object) else { return false };
+            let is_own = self.recent.contains(&plain);
+            if is_own {
+                entry.note_canonical();
+            }
+            is_own || !depth::is_excessive(&plain)
+        };
         !entry.passes(fits) && self.plain(&entry.object).is_ok()
     }
 
@@ -173,17 +193,19 @@ impl Codec {
     pub fn converted(&self, kind: &Kind, entry: &Entry, tree: &Tree) -> Entry {
         let prefix = crate::resources::catalog::prefix(&kind.resource.kind, &kind.api_version);
         let (key, version) = (entry.object.key.clone(), entry.object.version.clone());
-        let object = assemble(key, version, &prefix, tree, attributes(kind, tree, tree));
+        let object = Printed::of(&prefix, tree).into_object(key, version, tree, attributes(kind, tree, tree));
         Entry::new(object, entry.revision, entry.created)
     }
 
     /// The stored bytes of an object, decrypted if necessary.
     pub fn plain<'a>(&self, object: &'a Object) -> ApiResult<Cow<'a, [u8]>> {
         if object.sealing.is_none() {
-            return Ok(Cow::Borrowed(&object.bytes));
+            return Ok(object.bytes.read());
         }
         let opened = match &self.keyring {
-            Some(keyring) => keyring.open(bond(object), &object.bytes).map_err(|error| error.to_string()),
+            Some(keyring) => {
+                keyring.open(bond(object), &object.bytes.read()).map_err(|error| error.to_string())
+            }
             None => Err("there is no key to decrypt it".to_owned()),
         };
         opened.map(Cow::Owned).map_err(|why| ApiError::Internal(corrupt(object, &why)))
@@ -236,21 +258,38 @@ impl Codec {
 
     /// The `deletionTimestamp` of the object. Parses only its metadata.
     pub fn deleted(&self, object: &Object) -> ApiResult<Option<Timestamp>> {
-        let plain = self.plain(object)?;
         let metadata: serde_json::Result<DeletionMark> = if object.sealing.is_some() {
-            serde_json::from_slice(&plain).map(|whole: WithDeletionMark| whole.metadata)
+            serde_json::from_slice(&self.plain(object)?).map(|whole: WithDeletionMark| whole.metadata)
         } else {
-            serde_json::from_slice(&plain[object.metadata.start as usize..object.metadata.end as usize])
+            serde_json::from_slice(
+                &object.bytes.read_part(object.metadata.start as usize..object.metadata.end as usize),
+            )
         };
         Ok(metadata.map_err(|error| ApiError::Internal(error.to_string()))?.deleted)
     }
 
-    /// The object as a tree in the version of `kind`, with its resourceVersion.
+    /// Like [`Self::deleted`], for versions that are asked again and again. Most of them do not contain the name of the field.
+    pub fn deleted_version(&self, entry: &Entry) -> ApiResult<Option<Timestamp>> {
+        static NAME: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"deletionTimestamp\""));
+        let object = &entry.object;
+        if object.sealing.is_none() && !self.is_too_deep(entry) {
+            let is_json = entry.is_canonical()
+                || (lazy_tree(entry, object.bytes.read()).is_ok() && entry.is_canonical());
+            let metadata = object.metadata.start as usize..object.metadata.end as usize;
+            if is_json && NAME.find(&object.bytes.read_part(metadata)).is_none() {
+                return Ok(None);
+            }
+        }
+        self.deleted(object)
+    }
+
+    /// The object as a tree in the version of `kind`, with its resourceVersion. Its maps are parsed when they are used, and each
+    /// of them keeps a copy of all stored bytes in memory.
     pub fn tree(&self, kind: &Kind, entry: &Entry, revision: Revision) -> ApiResult<Tree> {
         let stored = if self.is_too_deep(entry) {
             self.stored_tree(&entry.object)?
         } else {
-            let parsed = json_tree::parse(&self.plain(&entry.object)?);
+            let parsed = lazy_tree(entry, self.plain(&entry.object)?);
             parsed.map_err(|error| ApiError::Internal(corrupt(&entry.object, &error.to_string())))?
         };
         self.served(kind, &entry.object, stored, revision)
@@ -284,9 +323,11 @@ impl Codec {
             Content::Entry(entry, revision) => {
                 #[cfg(test)]
                 self.lean_decodes.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                let plain = self.plain(&entry.object)?;
-                let tree = crate::resources::storage::without_managed_fields::parse(&plain);
-                let tree = tree.map_err(|error| ApiError::Internal(error.to_string()))?;
+                let tree = lazy_tree(entry, self.plain(&entry.object)?);
+                let mut tree = tree.map_err(|error| ApiError::Internal(error.to_string()))?;
+                if let Some(Tree::Object(metadata)) = tree.get_mut("metadata") {
+                    metadata.remove("managedFields");
+                }
                 self.served(kind, &entry.object, tree, revision)
             }
             Content::Tree(tree) => Ok(tree.clone()),
@@ -305,8 +346,16 @@ impl Codec {
     pub fn write(&self, kind: &Kind, content: Content<'_>, item: bool, out: &mut Vec<u8>) -> ApiResult<()> {
         match content {
             Content::Entry(entry, revision) if !kind.converts && !self.is_too_deep(entry) => {
-                let plain = self.plain(&entry.object)?;
-                splice(&plain, entry.object.revision_at as usize, revision, item, out);
+                let object = &entry.object;
+                let opened = object.sealing.as_ref().map(|_| self.plain(object)).transpose()?;
+                let opened = opened.map(|plain| ObjectBytes::from(plain.into_owned()));
+                splice(
+                    opened.as_ref().unwrap_or(&object.bytes),
+                    object.revision_at as usize,
+                    revision,
+                    item,
+                    out,
+                );
             }
             content => {
                 let tree = self.content_tree(kind, content)?;
@@ -321,9 +370,11 @@ impl Codec {
         let is_as_stored =
             !kind.converts || (kind.custom.is_some() && *entry.object.version == *kind.api_version);
         let plain = (is_as_stored && self.is_too_deep(entry)).then(|| self.plain(&entry.object).ok())??;
-        let mut out = Vec::new();
-        splice(&plain, entry.object.revision_at as usize, revision, false, &mut out);
-        depth::loses_content(&plain).then_some(out)
+        depth::loses_content(&plain).then(|| {
+            let mut out = Vec::new();
+            splice(&plain.into_owned().into(), entry.object.revision_at as usize, revision, false, &mut out);
+            out
+        })
     }
 
     /// Writes the JSON of the metadata with the resourceVersion.
@@ -333,7 +384,7 @@ impl Codec {
                 let (at, end) = (entry.object.revision_at as usize, entry.object.metadata.end as usize);
                 out.push(b'{');
                 write_revision(revision, out);
-                out.extend_from_slice(&entry.object.bytes[at..end]);
+                entry.object.bytes.append_to(at..end, out);
             }
             content => {
                 let tree = match content {
@@ -343,8 +394,7 @@ impl Codec {
                     _ => self.content_tree(kind, content)?,
                 };
                 let empty = Tree::Object(json_tree::Map::new());
-                serde_json::to_writer(&mut *out, tree.get("metadata").unwrap_or(&empty))
-                    .expect("serializing into memory does not fail");
+                tree.get("metadata").unwrap_or(&empty).write(out);
             }
         }
         Ok(())
@@ -390,170 +440,43 @@ fn bond(object: &Object) -> AssociatedData<'_> {
     }
 }
 
-/// An object in plain JSON that starts with `prefix`.
-fn assemble(
-    key: Key,
-    version: Arc<str>,
-    prefix: &str,
-    tree: &Tree,
-    attributes: Vec<(Arc<str>, Arc<str>)>,
-) -> Object {
-    let (bytes, metadata) = encode(prefix, tree);
-    let meta = tree.get("metadata");
-    let owners = meta.and_then(|meta| meta.get("ownerReferences")).and_then(Tree::as_array);
-    let owners = owners.map_or(&[][..], Vec::as_slice).iter();
-    Object {
-        key,
-        uid: text(meta, "uid").into(),
-        version,
-        sealing: None,
-        labels: pairs(meta.and_then(|meta| meta.get("labels"))),
-        attributes,
-        owners: owners.map(|owner| Arc::<str>::from(text(Some(owner), "uid"))).collect(),
-        metadata: u32::try_from(metadata.start).expect("bodies are small")
-            ..u32::try_from(metadata.end).expect("bodies are small"),
-        revision_at: u32::try_from(prefix.len() + 1).expect("prefixes are short"),
-        bytes,
+/// The tree of a version that is not too deep. Its bytes are checked unless they are known to be canonical.
+fn lazy_tree(entry: &Entry, plain: Cow<'_, [u8]>) -> serde_json::Result<Tree> {
+    let text = plain.into_owned().into();
+    if entry.is_canonical() {
+        return Ok(json_tree::parse_printed(text));
     }
-}
-
-/// The JSON of a tree in stored order (prefix, metadata without resourceVersion,
-/// the rest), and the range of the metadata object in it.
-fn encode(prefix: &str, tree: &Tree) -> (Bytes, std::ops::Range<usize>) {
-    let start = prefix.len();
-    let mut end = start;
-    let Ok(bytes) = exact::bytes(|out| {
-        out.extend_from_slice(prefix.as_bytes());
-        write_members(tree.get("metadata"), &["resourceVersion"], out);
-        end = out.len();
-        for (key, value) in tree.as_object().into_iter().flatten().filter(|(key, _)| !is_envelope(key)) {
-            out.push(b',');
-            write_member(key, value, out);
-        }
-        out.push(b'}');
-        Ok::<_, Infallible>(())
-    });
-    (bytes, start..end)
-}
-
-/// The indexed attributes of an object, sorted.
-fn attributes(kind: &Kind, tree: &Tree, stored: &Tree) -> Vec<(Arc<str>, Arc<str>)> {
-    let found = kind.strategy.attributes(stored);
-    let held = match &*kind.stored_as {
-        "services" => super::node_ports::attributes(tree),
-        _ => Vec::new(),
-    };
-    let mut attributes = Vec::with_capacity(found.len() + held.len());
-    attributes.extend(found.into_iter().map(|(name, value)| (shared(name), value.into())));
-    attributes.extend(held);
-    attributes.sort();
-    attributes
-}
-
-/// Names of attributes that a thread keeps. The built-in kinds have a few dozen.
-const NAMES_MAX: usize = 4096;
-
-/// The one copy of an attribute's name that this thread's objects share.
-fn shared(name: &str) -> Arc<str> {
-    thread_local! {
-        static NAMES: RefCell<HashSet<Arc<str>>> = RefCell::default();
+    let (tree, is_canonical) = json_tree::parse_checked(text)?;
+    if is_canonical {
+        entry.note_canonical();
     }
-    NAMES.with_borrow_mut(|names| {
-        if let Some(known) = names.get(name) {
-            return known.clone();
-        }
-        // Names of kinds that were removed at run time are never asked for again.
-        if names.len() == NAMES_MAX {
-            names.clear();
-        }
-        let name: Arc<str> = name.into();
-        names.insert(name.clone());
-        name
-    })
-}
-
-fn is_envelope(key: &str) -> bool {
-    matches!(key, "kind" | "apiVersion" | "metadata")
-}
-
-fn write_members(tree: Option<&Tree>, skip: &[&str], out: &mut Vec<u8>) {
-    out.push(b'{');
-    let members =
-        tree.and_then(Tree::as_object).into_iter().flatten().filter(|(key, _)| !skip.contains(&key.as_str()));
-    for (index, (key, value)) in members.enumerate() {
-        if index > 0 {
-            out.push(b',');
-        }
-        write_member(key, value, out);
-    }
-    out.push(b'}');
-}
-
-fn write_member(key: &str, value: &Tree, out: &mut Vec<u8>) {
-    serde_json::to_writer(&mut *out, key).expect("serializing into memory does not fail");
-    out.push(b':');
-    value.write(out);
-}
-
-fn write_tree(tree: &Tree, item: bool, out: &mut Vec<u8>) {
-    if item {
-        return write_members(Some(tree), &["kind", "apiVersion"], out);
-    }
-    out.push(b'{');
-    let first = ["kind", "apiVersion", "metadata"]
-        .into_iter()
-        .filter_map(|key| tree.get(key).map(|value| (key, value)));
-    let rest = tree
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(key, _)| !is_envelope(key))
-        .map(|(key, value)| (key.as_str(), value));
-    for (index, (key, value)) in first.chain(rest).enumerate() {
-        if index > 0 {
-            out.push(b',');
-        }
-        write_member(key, value, out);
-    }
-    out.push(b'}');
+    Ok(tree)
 }
 
 /// Copies stored bytes and inserts the revision, in one pass.
-fn splice(plain: &[u8], at: usize, revision: Revision, item: bool, out: &mut Vec<u8>) {
+fn splice(plain: &ObjectBytes, at: usize, revision: Revision, item: bool, out: &mut Vec<u8>) {
     out.reserve(plain.len() + REVISION_MAX);
     let mut from = 0;
     if item {
         out.push(b'{');
         from = at - 1 - METADATA_KEY;
     }
-    out.extend_from_slice(&plain[from..at]);
+    plain.append_to(from..at, out);
     write_revision(revision, out);
-    out.extend_from_slice(&plain[at..]);
+    plain.append_to(at..plain.len(), out);
 }
 
 fn write_revision(revision: Revision, out: &mut Vec<u8>) {
-    write!(out, "\"resourceVersion\":\"{revision}\",").expect("writing to a vector does not fail");
+    out.extend_from_slice(b"\"resourceVersion\":\"");
+    serde_json::to_writer(&mut *out, &revision.0).expect("writing to a vector does not fail");
+    out.extend_from_slice(b"\",");
 }
 
 /// Sets the resourceVersion of a tree.
 pub fn set_revision(tree: &mut Tree, revision: Revision) {
     if let Some(Tree::Object(metadata)) = tree.get_mut("metadata") {
-        metadata.insert("resourceVersion".to_owned(), Tree::String(revision.to_string()));
+        metadata.put("resourceVersion".into(), Tree::String(revision.0.to_string()));
     }
-}
-
-fn text<'a>(tree: Option<&'a Tree>, key: &str) -> &'a str {
-    tree.and_then(|tree| tree.get(key)).and_then(Tree::as_str).unwrap_or_default()
-}
-
-fn pairs(map: Option<&Tree>) -> Vec<(Arc<str>, Arc<str>)> {
-    let Some(map) = map.and_then(Tree::as_object) else { return Vec::new() };
-    let pair =
-        |(key, value): (&String, &Tree)| (key.as_str().into(), value.as_str().unwrap_or_default().into());
-    // Allocates exactly once, because the length of a map is known.
-    let mut pairs: Vec<(Arc<str>, Arc<str>)> = map.iter().map(pair).collect();
-    pairs.sort();
-    pairs
 }
 
 #[cfg(test)]
@@ -564,16 +487,16 @@ mod tests {
     fn a_list_item_omits_kind_and_api_version() {
         let tree = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a", "resourceVersion": "3"}, "data": {"k": "v"}});
         let prefix = crate::resources::catalog::prefix("ConfigMap", "v1");
-        let (bytes, metadata) = encode(&prefix, &tree);
+        let Printed { bytes, metadata, .. } = Printed::of(&prefix, &tree);
         assert_eq!(&bytes[metadata.clone()], br#"{"name":"a"}"#);
         let mut out = Vec::new();
-        splice(&bytes, metadata.start + 1, Revision(7), true, &mut out);
+        splice(&bytes.clone().into(), metadata.start + 1, Revision(7), true, &mut out);
         assert_eq!(
             String::from_utf8_lossy(&out),
             r#"{"metadata":{"resourceVersion":"7","name":"a"},"data":{"k":"v"}}"#
         );
         let mut whole = Vec::new();
-        splice(&bytes, metadata.start + 1, Revision(7), false, &mut whole);
+        splice(&bytes.clone().into(), metadata.start + 1, Revision(7), false, &mut whole);
         let read: Tree = serde_json::from_slice(&whole).expect("JSON");
         assert_eq!(read["metadata"]["resourceVersion"], "7");
         assert_eq!(read["kind"], "ConfigMap");

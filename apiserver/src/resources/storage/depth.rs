@@ -12,10 +12,7 @@ pub(crate) const TRUNCATED: &str = "kontiki.local/truncated";
 
 /// Whether a JSON text has more levels than an object may have.
 pub(crate) fn is_excessive(json: &[u8]) -> bool {
-    // Counting is several times faster than following the texts, and most objects have few maps and lists.
-    let opening = |chunk: &[u8]| chunk.iter().map(|byte| u8::from(byte | 0x20 == b'{')).sum::<u8>();
-    json.chunks(128).map(|chunk| usize::from(opening(chunk))).sum::<usize>() > OBJECT.depth
-        && brackets(json).any(|(_, level)| level > OBJECT.depth)
+    json_tree::is_deeper_than(json, OBJECT.depth)
 }
 
 /// Parses an object for which [`is_excessive`] holds.

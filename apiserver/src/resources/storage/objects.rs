@@ -99,7 +99,7 @@ impl Objects<'_> {
     fn stored(&self, plural: &str, namespace: &str, name: &str) -> Option<BoundObject> {
         let kind = self.catalog.find("", "v1", plural)?;
         let entry = self.view.find(&kind.stored_as, namespace, name)?;
-        let deleted = self.codec.deleted(&entry.object).ok()?;
+        let deleted = self.codec.deleted_version(entry).ok()?;
         Some(BoundObject { uid: entry.object.uid.as_ref().to_owned(), deleted })
     }
 }

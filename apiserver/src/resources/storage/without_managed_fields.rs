@@ -1,5 +1,5 @@
-//! Parses stored JSON without managedFields. They are a third of an ordinary
-//! object, and Table cells do not need them.
+//! Parses stored JSON without managedFields. They are skipped at any depth, which
+//! shows whether anything else in an object is too deep.
 
 use schema::Tree;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
