@@ -14,11 +14,6 @@ use std::sync::{Arc, Mutex};
 pub(crate) struct SentEmpty(Arc<Mutex<(Empties, bool)>>);
 
 impl SentEmpty {
-    /// Notes those of a body before it is conformed. If a patch is tried again, the last result counts.
-    pub(crate) fn note(&self, schema: &Schema, tree: &Tree) {
-        self.0.lock().expect("no panic while the lock is held").0 = Empties::of(schema, tree);
-    }
-
     /// Keeps those that decoding has found. If a patch is tried again, the last result counts.
     pub(crate) fn keep(&self, empties: Empties) {
         self.0.lock().expect("no panic while the lock is held").0 = empties;
