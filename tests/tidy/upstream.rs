@@ -34,7 +34,7 @@ const MIRRORS: [(&str, &[&str]); 6] = [
     ),
     ("apiserver/src/handlers", &["mod", "endpoints", "history", "transaction"]),
     ("apiserver/src/filters", &["bodies", "parties", "scans", "sessions"]),
-    ("apiserver/kinds/src", &["quantity", "resource"]),
+    ("apiserver/kinds/src", &["members", "quantity", "resource"]),
     (
         "nodeagent/src",
         &[

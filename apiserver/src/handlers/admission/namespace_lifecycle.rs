@@ -41,7 +41,7 @@ pub(super) fn admit(review: &mut Review<'_>, object: &Tree) -> ApiResult<()> {
     let stored = view
         .find("namespaces", "", namespace)
         .ok_or_else(|| ApiError::not_found(&GroupResource::new("", "namespaces"), namespace))?;
-    if is_in_phase(&stored.object, "Terminating") || codec.deleted(&stored.object)?.is_some() {
+    if is_in_phase(&stored.object, "Terminating") || codec.deleted_version(stored)?.is_some() {
         return Err(terminating(review.kind, object, namespace));
     }
     let key = stored.object.key.clone();
