@@ -217,4 +217,6 @@ fn a_change_drops_only_the_texts_on_its_path() {
         (old.is_shared_with(new), new.text().is_some())
     };
     assert_eq!(["spec", "status", "status.c"].map(state), [(true, true), (false, false), (true, true)]);
+    let detached = old.detached();
+    assert_eq!((&detached, detached["spec"]["a"].as_object().unwrap().text()), (&old, None));
 }

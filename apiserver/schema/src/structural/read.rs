@@ -29,7 +29,7 @@ impl Structural {
             embedded: flag("x-kubernetes-embedded-resource"),
             atomic: text("x-kubernetes-map-type") == Some("atomic"),
             list: ListKind::read(schema),
-            default: schema.get("default").filter(|default| !default.is_null()).cloned(),
+            default: schema.get("default").filter(|default| !default.is_null()).map(Tree::detached),
             items: items.map(|items| Box::new(Self::read(items))),
             properties,
             additional: additional(schema.get("additionalProperties")),
@@ -116,7 +116,7 @@ fn checks(schema: &Tree) -> Option<Box<Checks>> {
     let parts = |name: &str| list(name).iter().map(Structural::read).collect();
     Some(Box::new(Checks {
         format: text("format").into(),
-        values: list("enum").to_vec(),
+        values: list("enum").iter().map(Tree::detached).collect(),
         values_size: schema.get("enum").map(Size::of).unwrap_or_default(),
         minimum: number("minimum"),
         exclusive_minimum: flag("exclusiveMinimum"),

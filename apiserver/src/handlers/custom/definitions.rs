@@ -96,7 +96,7 @@ impl Definitions {
             self.cleaned.remove(&name);
         }
         self.open.insert(name.clone());
-        self.known.insert(name, definition);
+        self.known.insert(name, definition.detached());
     }
 
     /// The webhook that converts the objects of a definition, if it has one. It keeps its connections until the definition
@@ -119,7 +119,7 @@ impl Definitions {
             return Some(converter.clone());
         }
         let converter = Arc::new(Converter::read(Arc::downgrade(server), conversion));
-        self.converters.insert(name.clone(), (conversion.clone(), converter.clone()));
+        self.converters.insert(name.clone(), (conversion.detached(), converter.clone()));
         Some(converter)
     }
 
