@@ -480,25 +480,4 @@ pub fn set_revision(tree: &mut Tree, revision: Revision) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_list_item_omits_kind_and_api_version() {
-        let tree = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a", "resourceVersion": "3"}, "data": {"k": "v"}});
-        let prefix = crate::resources::catalog::prefix("ConfigMap", "v1");
-        let Printed { bytes, metadata, .. } = Printed::of(&prefix, &tree);
-        assert_eq!(&bytes[metadata.clone()], br#"{"name":"a"}"#);
-        let mut out = Vec::new();
-        splice(&bytes.clone().into(), metadata.start + 1, Revision(7), true, &mut out);
-        assert_eq!(
-            String::from_utf8_lossy(&out),
-            r#"{"metadata":{"resourceVersion":"7","name":"a"},"data":{"k":"v"}}"#
-        );
-        let mut whole = Vec::new();
-        splice(&bytes.clone().into(), metadata.start + 1, Revision(7), false, &mut whole);
-        let read: Tree = serde_json::from_slice(&whole).expect("JSON");
-        assert_eq!(read["metadata"]["resourceVersion"], "7");
-        assert_eq!(read["kind"], "ConfigMap");
-    }
-}
+mod tests;
