@@ -263,7 +263,7 @@ pub(super) async fn in_version(context: &Context, kind: &Kind, entry: Arc<Entry>
 
 fn existing(context: &Context, kind: &Kind, entry: &Entry) -> ApiResult<Attempt> {
     let name = entry.object.key.name.to_string();
-    if context.server.codec.deleted(&entry.object)?.is_some() {
+    if context.server.codec.deleted_version(entry)?.is_some() {
         return Err(ApiError::BeingDeleted { resource: kind.group_resource.clone(), name });
     }
     Ok(Attempt::Taken(name))
@@ -303,7 +303,7 @@ fn require_definition(review: &mut Review<'_>, tree: &Tree) -> ApiResult<()> {
         return Ok(());
     }
     let entry = view.find(DEFINITIONS, "", &kind.stored_as).ok_or(ApiError::NoSuchResource)?;
-    if entry.revision != kind.defined_at && review.context.server.codec.deleted(&entry.object)?.is_some() {
+    if entry.revision != kind.defined_at && review.context.server.codec.deleted_version(entry)?.is_some() {
         return Err(definition_is_terminating(kind, tree));
     }
     review.require(Precondition::AtRevision(entry.object.key.clone(), entry.revision));
