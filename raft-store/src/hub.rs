@@ -1,7 +1,7 @@
 //! Notifies watchers of changes, through one topic for each interest that is being watched.
 //!
-//! A change is looked up under every interest that it concerns. Its cost therefore depends on the watchers that receive
-//! it and not on the number of all watchers. A topic contains only revisions; the changes are in the shared history.
+//! A change is looked up in each index by which its resource is watched. Its cost therefore depends on the watchers that
+//! receive it and not on the number of all watchers. A topic contains only revisions; the changes are in the shared history.
 //! The hub never waits for a watcher: it removes the oldest revision of a full topic, and a watcher that has not read
 //! it yet is disconnected at its next read.
 //!
@@ -13,7 +13,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use mvcc::{Change, Interest, Object, Revision};
+use mvcc::{Change, Interest, Revision};
 use tokio::sync::Notify;
 
 use crate::error::WatchEnd;
@@ -31,13 +31,41 @@ pub(crate) struct Hub {
 }
 
 struct Topics {
-    by_interest: HashMap<Interest, Arc<Topic>, HashSeed>,
+    by_resource: HashMap<Arc<str>, Indexes, HashSeed>,
+    of_any_resource: Indexes,
     stopped: bool,
+}
+
+/// The topics of a resource. No index is empty, and a kind has few attributes.
+#[derive(Default)]
+struct Indexes(Vec<(Index, HashMap<IndexValue, Arc<Topic>, HashSeed>)>);
+
+/// The property by which a topic selects objects.
+#[derive(Clone, PartialEq)]
+enum Index {
+    All,
+    Namespace,
+    Name,
+    Object,
+    Attribute(Arc<str>),
+    Owner,
+}
+
+/// A value of such a property. Only that of an object has a second part: its namespace.
+type IndexValue = (Arc<str>, Option<Arc<str>>);
+
+/// The changes that a topic contains.
+pub(crate) struct Subject {
+    resource: Option<Arc<str>>,
+    index: Index,
+    value: IndexValue,
 }
 
 /// The recent changes of one interest.
 pub(crate) struct Topic {
     log: Mutex<TopicLog>,
+    /// The position after the last revision, or `u64::MAX` after the end. A watcher without news reads only this.
+    next_position: AtomicU64,
     /// Wakes the watchers of this topic.
     pub(crate) changed: Notify,
 }
@@ -66,9 +94,39 @@ pub(crate) struct Subscription {
     pub(crate) joined: Revision,
 }
 
+impl Subject {
+    /// A `name` narrows the interest in a whole resource to the objects that have it, in any namespace.
+    pub(crate) fn new(interest: &Interest, name: Option<Arc<str>>) -> Self {
+        let (resource, index, value) = match (interest.clone(), name) {
+            (Interest::Resource(resource), Some(name)) => (Some(resource), Index::Name, (name, None)),
+            (Interest::Resource(resource), None) => (Some(resource.clone()), Index::All, (resource, None)),
+            (Interest::Namespace { resource, namespace }, _) => {
+                (Some(resource), Index::Namespace, (namespace, None))
+            }
+            (Interest::Object(key), _) => {
+                (Some(key.resource), Index::Object, (key.name, Some(key.namespace)))
+            }
+            (Interest::Attribute { resource, name, value }, _) => {
+                (Some(resource), Index::Attribute(name), (value, None))
+            }
+            (Interest::Owner(uid), _) => (None, Index::Owner, (uid, None)),
+        };
+        Self { resource, index, value }
+    }
+
+    /// Whether a change that concerns the interest has the name, if there is one.
+    pub(crate) fn admits(&self, change: &Change) -> bool {
+        self.index != Index::Name || self.value.0 == change.key().name
+    }
+}
+
 impl Hub {
     pub(crate) fn new(seed: HashSeed, revision: Revision) -> Self {
-        let topics = Topics { by_interest: HashMap::with_hasher(seed), stopped: false };
+        let topics = Topics {
+            by_resource: HashMap::with_hasher(seed),
+            of_any_resource: Indexes::default(),
+            stopped: false,
+        };
         Self { topics: Mutex::new(topics), dispatched: AtomicU64::new(revision.0) }
     }
 
@@ -77,31 +135,41 @@ impl Hub {
         Revision(self.dispatched.load(Ordering::Acquire))
     }
 
-    /// Subscribes to an interest. No change is lost between `joined` and the first position.
-    pub(crate) fn join(&self, interest: &Interest) -> Subscription {
+    /// Subscribes to a subject. No change is lost between `joined` and the first position.
+    pub(crate) fn join(&self, subject: &Subject) -> Subscription {
         let mut topics = lock(&self.topics);
-        let stopped = topics.stopped;
-        let topic = topics.by_interest.entry(interest.clone()).or_insert_with(Topic::new).clone();
+        let (stopped, seed) = (topics.stopped, *topics.by_resource.hasher());
+        let indexes = match &subject.resource {
+            Some(resource) => topics.by_resource.entry(resource.clone()).or_default(),
+            None => &mut topics.of_any_resource,
+        };
+        let topic = indexes.topic(subject, seed);
+        if stopped {
+            topic.end(TopicEnd::Stopped);
+        }
         let position = {
             let mut log = lock(&topic.log);
             log.watchers += 1;
-            if stopped {
-                log.end = Some(TopicEnd::Stopped);
-            }
             log.next_position()
         };
         Subscription { topic, position, joined: self.dispatched() }
     }
 
     /// Ends a subscription. The topic is removed with its last watcher.
-    pub(crate) fn leave(&self, interest: &Interest, topic: &Arc<Topic>) {
+    pub(crate) fn leave(&self, subject: &Subject, topic: &Arc<Topic>) {
         let mut topics = lock(&self.topics);
         let mut log = lock(&topic.log);
         assert!(log.watchers > 0, "a watcher leaves its topic once");
         log.watchers -= 1;
-        let current = topics.by_interest.get(interest).is_some_and(|current| Arc::ptr_eq(current, topic));
-        if log.watchers == 0 && current {
-            topics.by_interest.remove(interest);
+        if log.watchers > 0 {
+            return;
+        }
+        let Some(resource) = &subject.resource else { return topics.of_any_resource.remove(subject, topic) };
+        if let Some(indexes) = topics.by_resource.get_mut(resource) {
+            indexes.remove(subject, topic);
+            if indexes.0.is_empty() {
+                topics.by_resource.remove(resource);
+            }
         }
     }
 
@@ -109,10 +177,17 @@ impl Hub {
     pub(crate) fn dispatch<'a>(&self, changes: impl Iterator<Item = &'a Arc<Change>>, until: Revision) {
         let mut woken: Vec<Arc<Topic>> = Vec::new();
         let topics = lock(&self.topics);
-        if !topics.by_interest.is_empty() {
-            for change in changes {
-                assert!(change.revision <= until, "a change is readable before it is dispatched");
-                topics.publish(change, &mut woken);
+        let before = self.dispatched();
+        for change in changes {
+            assert!(change.revision <= until, "a change is readable before it is dispatched");
+            let mut publish = |topic: &Arc<Topic>| {
+                if topic.push(change.revision).is_none_or(|last| last <= before) {
+                    woken.push(topic.clone());
+                }
+            };
+            topics.of_any_resource.concerned(change, &mut publish);
+            if let Some(indexes) = topics.by_resource.get(&change.key().resource) {
+                indexes.concerned(change, &mut publish);
             }
         }
         self.dispatched.store(until.0, Ordering::Release);
@@ -126,7 +201,8 @@ impl Hub {
     pub(crate) fn lose_history(&self, oldest: Revision, until: Revision) {
         let mut topics = lock(&self.topics);
         topics.end_all(TopicEnd::Gone { oldest });
-        topics.by_interest.clear();
+        topics.by_resource.clear();
+        topics.of_any_resource.0.clear();
         self.dispatched.store(until.0, Ordering::Release);
     }
 
@@ -139,48 +215,87 @@ impl Hub {
 }
 
 impl Topics {
-    fn publish(&self, change: &Change, woken: &mut Vec<Arc<Topic>>) {
-        let key = change.key();
-        let resource = &key.resource;
-        self.push(&Interest::Resource(resource.clone()), change, woken);
-        let namespace = key.namespace.clone();
-        self.push(&Interest::Namespace { resource: resource.clone(), namespace }, change, woken);
-        self.push(&Interest::Object(key.clone()), change, woken);
-        self.publish_indexes(&change.entry.object, change, woken);
-        if let Some(previous) = &change.previous {
-            self.publish_indexes(&previous.object, change, woken);
-        }
-    }
-
-    fn publish_indexes(&self, object: &Object, change: &Change, woken: &mut Vec<Arc<Topic>>) {
-        let resource = &object.key.resource;
-        for (name, value) in &object.attributes {
-            let (resource, name, value) = (resource.clone(), name.clone(), value.clone());
-            self.push(&Interest::Attribute { resource, name, value }, change, woken);
-        }
-        for owner in &object.owners {
-            self.push(&Interest::Owner(owner.clone()), change, woken);
-        }
-    }
-
-    fn push(&self, interest: &Interest, change: &Change, woken: &mut Vec<Arc<Topic>>) {
-        let Some(topic) = self.by_interest.get(interest) else { return };
-        if lock(&topic.log).push(change.revision) {
-            woken.push(topic.clone());
-        }
-    }
-
     fn end_all(&self, end: TopicEnd) {
-        for topic in self.by_interest.values() {
-            lock(&topic.log).end = Some(end);
-            topic.changed.notify_waiters();
+        let indexes = self.by_resource.values().chain([&self.of_any_resource]).flat_map(|indexes| &indexes.0);
+        indexes.flat_map(|(_, topics)| topics.values()).for_each(|topic| topic.end(end));
+    }
+}
+
+impl Indexes {
+    /// The topic of a subject, which is created if there is none.
+    fn topic(&mut self, subject: &Subject, seed: HashSeed) -> Arc<Topic> {
+        let at = self.0.iter().position(|(index, _)| *index == subject.index).unwrap_or_else(|| {
+            self.0.reserve_exact(1);
+            self.0.push((subject.index.clone(), HashMap::with_hasher(seed)));
+            self.0.len() - 1
+        });
+        self.0[at].1.entry(subject.value.clone()).or_insert_with(Topic::new).clone()
+    }
+
+    /// Removes a topic, unless another one has taken its place.
+    fn remove(&mut self, subject: &Subject, topic: &Arc<Topic>) {
+        if let Some((_, topics)) = self.0.iter_mut().find(|(index, _)| *index == subject.index)
+            && topics.get(&subject.value).is_some_and(|current| Arc::ptr_eq(current, topic))
+        {
+            topics.remove(&subject.value);
+            self.0.retain(|(_, topics)| !topics.is_empty());
+        }
+    }
+
+    /// Visits the topics to which the object belongs after the change, or did before it. One may be visited twice.
+    fn concerned(&self, change: &Change, visit: &mut impl FnMut(&Arc<Topic>)) {
+        let key = change.key();
+        let versions = || [&change.entry].into_iter().chain(&change.previous).map(|entry| &entry.object);
+        for (index, topics) in &self.0 {
+            let mut find = |value: &Arc<str>, namespace: Option<&Arc<str>>| {
+                topics.get(&(value.clone(), namespace.cloned())).into_iter().for_each(&mut *visit);
+            };
+            match index {
+                Index::All => topics.values().for_each(&mut *visit),
+                Index::Namespace => find(&key.namespace, None),
+                Index::Name => find(&key.name, None),
+                Index::Object => find(&key.name, Some(&key.namespace)),
+                Index::Attribute(wanted) => {
+                    let mut last = None;
+                    for (_, value) in
+                        versions().flat_map(|object| &object.attributes).filter(|(name, _)| name == wanted)
+                    {
+                        if last.replace(value) != Some(value) {
+                            find(value, None);
+                        }
+                    }
+                }
+                Index::Owner => versions().flat_map(|object| &object.owners).for_each(|uid| find(uid, None)),
+            }
         }
     }
 }
 
 impl Topic {
     fn new() -> Arc<Self> {
-        Arc::new(Self { log: Mutex::new(TopicLog::default()), changed: Notify::new() })
+        Arc::new(Self { log: Mutex::default(), next_position: AtomicU64::new(0), changed: Notify::new() })
+    }
+
+    /// Adds a revision unless it is the last one already, and returns the one that was the last.
+    fn push(&self, revision: Revision) -> Option<Revision> {
+        let mut log = lock(&self.log);
+        let last = log.revisions.back().copied();
+        if last != Some(revision) {
+            log.push(revision);
+            self.next_position.fetch_max(log.next_position(), Ordering::SeqCst);
+        }
+        last
+    }
+
+    fn end(&self, end: TopicEnd) {
+        lock(&self.log).end = Some(end);
+        self.next_position.store(u64::MAX, Ordering::SeqCst);
+        self.changed.notify_waiters();
+    }
+
+    /// Whether a watcher at a position has read everything, and the topic goes on.
+    pub(crate) fn is_drained(&self, position: u64) -> bool {
+        self.next_position.load(Ordering::SeqCst) == position
     }
 
     /// Returns at most `max` revisions from a position on. The end of the topic is reported after all its revisions.
@@ -190,13 +305,18 @@ impl Topic {
         resume: Revision,
         max: usize,
     ) -> Result<Vec<Revision>, WatchEnd> {
-        let log = lock(&self.log);
+        let mut log = lock(&self.log);
         assert!(position <= log.next_position(), "a watcher never reads ahead of its topic");
         if position < log.start {
             return Err(WatchEnd::Lagged { resume });
         }
         let taken = usize::try_from(position - log.start).expect("an index into memory");
         let revisions: Vec<_> = log.revisions.iter().skip(taken).take(max).copied().collect();
+        // Each node has topics of its own, which would all grow to the limit.
+        if log.watchers == 1 {
+            log.revisions.drain(..taken);
+            log.start = position;
+        }
         match (revisions.is_empty(), log.end) {
             (true, Some(TopicEnd::Stopped)) => Err(WatchEnd::Stopped),
             (true, Some(TopicEnd::Gone { oldest })) => Err(WatchEnd::Gone { resume, oldest }),
@@ -219,12 +339,7 @@ impl Topic {
 }
 
 impl TopicLog {
-    /// Adds a revision. Returns false if it is already there, because both the content and the previous content of the
-    /// change belong to the interest.
-    fn push(&mut self, revision: Revision) -> bool {
-        if self.revisions.back() == Some(&revision) {
-            return false;
-        }
+    fn push(&mut self, revision: Revision) {
         assert!(self.revisions.back() < Some(&revision), "a topic's revisions are in ascending order");
         self.revisions.push_back(revision);
         if self.revisions.len() > WATCH_BACKLOG_MAX {
@@ -232,7 +347,6 @@ impl TopicLog {
             self.start += 1;
         }
         assert!(self.revisions.len() <= WATCH_BACKLOG_MAX, "the backlog of a topic is bounded");
-        true
     }
 
     fn next_position(&self) -> u64 {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use mvcc::{Change, Compacted, History, Interest, Revision};
 
 use crate::error::WatchEnd;
-use crate::hub::Subscription;
+use crate::hub::{Subject, Subscription};
 use crate::machine::Shared;
 
 /// Maximum number of changes that are returned at once. Large enough that a slow reader catches up with few locks, and
@@ -21,6 +21,7 @@ const BATCH_MAX: usize = 256;
 pub struct Watcher {
     shared: Arc<Shared>,
     interest: Interest,
+    subject: Subject,
     subscription: Subscription,
     /// The history at the start of the watch. It is read before the topic.
     backlog: Option<History>,
@@ -30,9 +31,26 @@ pub struct Watcher {
 
 impl Watcher {
     pub(crate) fn new(shared: Arc<Shared>, interest: Interest, after: Revision) -> Result<Self, Compacted> {
-        let subscription = shared.hub.join(&interest);
+        Self::start(shared, Subject::new(&interest, None), interest, after)
+    }
+
+    /// Continues a watch of a whole resource only for the objects with this name, in any namespace. Other changes then wake
+    /// no task. A watch of another interest continues as it is.
+    pub fn named(self, name: &str) -> Result<Self, Compacted> {
+        let subject = Subject::new(&self.interest, Some(name.into()));
+        Self::start(self.shared.clone(), subject, self.interest.clone(), self.delivered)
+    }
+
+    fn start(
+        shared: Arc<Shared>,
+        subject: Subject,
+        interest: Interest,
+        after: Revision,
+    ) -> Result<Self, Compacted> {
+        let subscription = shared.hub.join(&subject);
         let history = shared.state().history().clone();
-        let watcher = Self { shared, interest, subscription, backlog: Some(history), delivered: after };
+        let watcher =
+            Self { shared, interest, subject, subscription, backlog: Some(history), delivered: after };
         let history = watcher.backlog.as_ref().expect("set above");
         if after < history.oldest() {
             return Err(Compacted { oldest: history.oldest() });
@@ -44,20 +62,27 @@ impl Watcher {
     /// dropped.
     pub async fn next(&mut self) -> Result<Vec<Arc<Change>>, WatchEnd> {
         loop {
-            let topic = self.subscription.topic.clone();
-            let mut changed = std::pin::pin!(topic.changed.notified());
-            // Registered before the check, so that a change in between wakes this task.
-            changed.as_mut().enable();
             let changes = self.try_next()?;
             if !changes.is_empty() {
                 return Ok(changes);
             }
-            changed.await;
+            // Created before the check, so that a change in between wakes this task.
+            let changed = self.subscription.topic.changed.notified();
+            if self.is_drained() {
+                changed.await;
+            }
         }
+    }
+
+    fn is_drained(&self) -> bool {
+        self.backlog.is_none() && self.subscription.topic.is_drained(self.subscription.position)
     }
 
     /// The changes that are available now, possibly none.
     pub fn try_next(&mut self) -> Result<Vec<Arc<Change>>, WatchEnd> {
+        if self.is_drained() {
+            return Ok(Vec::new());
+        }
         let before = self.delivered;
         let mut changes = self.catch_up();
         if changes.is_empty() {
@@ -81,6 +106,9 @@ impl Watcher {
     pub fn progress(&self) -> Revision {
         // Read before the topic, so that changes that are dispatched in between have a higher revision.
         let dispatched = self.shared.hub.dispatched();
+        if self.is_drained() {
+            return self.delivered.max(dispatched);
+        }
         if self.backlog.is_some() || self.subscription.topic.broken(self.subscription.position) {
             return self.delivered;
         }
@@ -104,6 +132,7 @@ impl Watcher {
             .concerning(&self.interest, self.delivered)
             .expect("checked when the watch began")
             .take_while(|change| change.revision <= until)
+            .filter(|change| self.subject.admits(change))
             .take(BATCH_MAX)
             .cloned()
             .collect();
@@ -139,7 +168,7 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.shared.hub.leave(&self.interest, &self.subscription.topic);
+        self.shared.hub.leave(&self.subject, &self.subscription.topic);
     }
 }
 

@@ -72,6 +72,41 @@ async fn a_change_that_leaves_an_index_includes_the_previous_content() {
 }
 
 #[tokio::test]
+async fn each_topic_has_the_changes_that_concern_its_interest() {
+    let store = Computer::default().boot().await;
+    let namespace = Interest::Namespace { resource: "configmaps".into(), namespace: "one".into() };
+    let single = Interest::Object(mvcc::Key::new("configmaps", "one", "a"));
+    let interests =
+        [all(), all(), namespace, single, on_node("n1"), on_node("n2"), Interest::Owner("n1".into())];
+    let watch = |interest: &Interest| store.watch(interest.clone(), Revision::ZERO).expect("in history");
+    let mut watchers = Vec::from_iter(interests.iter().map(watch));
+    watchers.push(watch(&all()).named("a").expect("in history"));
+    let (mut received, mut state) = (vec![Vec::new(); watchers.len()], 1_u64);
+    let mut choose = |one: &'static str, other: &'static str| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        if state >> 63 == 0 { one } else { other }
+    };
+    for step in 0..100 {
+        let mut object = object("a", &step.to_string());
+        object.key = mvcc::Key::new(choose("configmaps", "secrets"), choose("one", "two"), choose("a", "b"));
+        object.attributes = vec![("spec.nodeName".into(), choose("n1", "n2").into())];
+        object.owners = vec![choose("n1", "n2").into()];
+        applied(&store, Transaction { operations: vec![Operation::Put(object)], ..Transaction::default() })
+            .await;
+        let reader = step % watchers.len();
+        received[reader].extend(revisions(&mut watchers[reader]));
+    }
+    received.iter_mut().zip(&mut watchers).for_each(|(so_far, watcher)| so_far.extend(revisions(watcher)));
+    // A new watcher reads the history, without a topic.
+    let mut expected = Vec::from_iter(interests.iter().map(|interest| revisions(&mut watch(interest))));
+    let changes = watch(&all()).try_next().expect("in history");
+    expected.push(changes.iter().filter(|one| &*one.key().name == "a").map(|one| one.revision.0).collect());
+    assert_eq!(received, expected);
+    assert_eq!(expected.last(), Some(&revisions(&mut watch(&all()).named("a").expect("in history"))));
+    assert!(expected.iter().all(|found| (1..100).contains(&found.len())));
+}
+
+#[tokio::test]
 async fn progress_advances_when_other_objects_change() {
     let store = Computer::default().boot().await;
     let mut watcher = store.watch(Interest::Object(key("quiet")), Revision::ZERO).expect("in history");
