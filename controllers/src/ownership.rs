@@ -173,8 +173,8 @@ pub(crate) fn pod_of(owner: &Value, resource: &Resource, metadata: &Metadata) ->
             "generateName": format!("{}-", metadata.name),
             "ownerReferences": [OwnerReference::controlled_by(&resource.api_version(), &resource.kind, metadata)],
         },
-        "spec": template["spec"],
     });
+    pod["spec"] = template["spec"].clone();
     for field in ["labels", "annotations", "finalizers"] {
         if !template["metadata"][field].is_null() {
             pod["metadata"][field] = template["metadata"][field].clone();

@@ -4,8 +4,9 @@
 //! Upstream: `pkg/controller`.
 
 use std::borrow::Borrow;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures::future::{BoxFuture, FutureExt as _, join_all};
+use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _, join_all};
 use jiff::Timestamp;
 use json_tree::Value;
 use runtime::{
@@ -38,9 +39,11 @@ pub(crate) async fn slow_start(
 
 /// Takes the first pods that fit into one step, at least one. Their creation causes the next step.
 pub(crate) fn burst<P: Borrow<Value>>(pods: impl Iterator<Item = P>) -> Vec<P> {
-    let (mut taken, mut bytes) = (Vec::new(), 0);
+    let (mut taken, mut bytes, mut text) = (Vec::new(), 0, Vec::new());
     for pod in pods {
-        bytes += serde_json::to_vec(pod.borrow()).map_or(0, |text| text.len());
+        text.clear();
+        pod.borrow().write(&mut text);
+        bytes += text.len();
         taken.push(pod);
         if bytes >= BURST_BYTES_MAX {
             break;
@@ -120,10 +123,13 @@ impl PodControl {
     }
 
     /// Creates equal pods and stops after a batch with a failure: the cause, such as a quota, concerns all of them, and
-    /// one failed request tells as much as five hundred.
-    pub(crate) async fn create_all(&self, owner: &Metadata, pods: &[&Value]) -> Result<(), kube::Error> {
-        let requests = pods.iter().map(|pod| self.create(owner, pod).boxed()).collect();
-        slow_start(requests, 1).await
+    /// one failed request tells as much as five hundred. Returns the number of new pods.
+    pub(crate) async fn create_all(&self, owner: &Metadata, pods: &[&Value]) -> Result<usize, kube::Error> {
+        let created = AtomicUsize::new(0);
+        let count = |is_created: bool| _ = created.fetch_add(is_created.into(), Ordering::Relaxed);
+        let requests = pods.iter().map(|pod| self.try_create(owner, pod).map_ok(count).boxed()).collect();
+        slow_start(requests, 1).await?;
+        Ok(created.into_inner())
     }
 
     /// Creates pods that differ in their node or index, so that the server may refuse one and accept the next.
@@ -133,15 +139,20 @@ impl PodControl {
     }
 
     pub(crate) async fn create(&self, owner: &Metadata, pod: &Value) -> Result<(), kube::Error> {
+        self.try_create(owner, pod).await.map(drop)
+    }
+
+    /// Returns false if the pod is no longer needed.
+    async fn try_create(&self, owner: &Metadata, pod: &Value) -> Result<bool, kube::Error> {
         match self.client.create(&resources::PODS, (&owner.namespace, "", ""), pod).await {
             Ok(created) => {
                 self.wrote(&owner.key(), &created.metadata);
                 let text = self.texts.created(&owner.name, &created.metadata.name);
                 self.event(owner, Severity::Normal, "SuccessfulCreate", text);
-                Ok(())
+                Ok(true)
             }
             // The workload is about to be deleted as well.
-            Err(error) if failure::is_namespace_terminating(&error) => Ok(()),
+            Err(error) if failure::is_namespace_terminating(&error) => Ok(false),
             // Another pod has the name. It may be about to disappear.
             Err(error) if failure::is_already_exists(&error) && self.texts == EventTexts::StatefulSet => {
                 Err(error)

@@ -148,7 +148,7 @@ pub(crate) struct Resources {
 pub(crate) struct PodStatus {
     pub(crate) phase: String,
     pub(crate) start_time: Option<Timestamp>,
-    pub(crate) conditions: Vec<Condition>,
+    pub(crate) conditions: Vec<runtime::Shared<Condition>>,
 }
 
 impl Pod {

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use json_tree::{Value, json};
-use runtime::OwnerReference;
+use runtime::{Metadata, OwnerReference};
 
 use super::TRIGGER_TIME;
 use super::slices::{Action, MANAGED_BY};
@@ -38,8 +38,8 @@ pub(super) struct Plan {
 }
 
 /// Whether this controller manages a slice.
-pub(super) fn is_managed(slice: &EndpointSlice) -> bool {
-    slice.metadata.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
+pub(super) fn is_managed(slice: &Metadata) -> bool {
+    slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
 }
 
 /// The writes that copy the Endpoints object to slices.
@@ -333,7 +333,7 @@ mod tests {
         assert_eq!(trees[0]["metadata"]["generateName"], "s-");
         let slices = [stored(trees[0], "x"), stored(trees[1], "y")];
         assert_eq!(plan(Some(&endpoints), Some(&plain()), &slices), Plan::default());
-        assert!(is_managed(&slices[0]));
+        assert!(is_managed(&slices[0].metadata));
     }
 
     #[test]

@@ -19,15 +19,15 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use runtime::{
-    Cache, Change, Client, DeleteOptions, Expectations, Key, Next, Pace, Queue, Reconcile, Recorder,
-    Regarding, Severity, Source, View as _, failure,
+    Cache, Change, Client, DeleteOptions, Expectations, Key, Metadata, Next, Pace, Queue, Reconcile,
+    Recorder, Regarding, Severity, Source, View as _, failure,
 };
 
 use self::hints::{ZoneCpus, ZoneShares};
 use self::report::Reporter;
 use self::trigger::Triggers;
-use crate::views::service::{SERVICE_NAME, slices_of};
-use crate::views::{EndpointSlice, Endpoints, Node, Pod, Service, WithTree};
+use crate::views::service::{SERVICE_NAME, SliceMetadata, slices_of};
+use crate::views::{EndpointSlice, Endpoints, Named, Node, Pod, Service, WithText, WithTree};
 use crate::{Starter, resources};
 
 /// Annotation with the time of the change that caused the last write.
@@ -47,8 +47,8 @@ struct Sources {
 
 pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
     let sources = Sources { services: Cache::new(), pods: pods.clone(), nodes: nodes.clone() };
-    let slices = Cache::<WithTree<EndpointSlice>>::new();
-    let endpoints = Cache::<WithTree<Endpoints>>::new();
+    let slices = Cache::<WithText<SliceMetadata>>::new();
+    let endpoints = Cache::<WithText<Named>>::new();
     start_slices(starter, &sources, &slices);
     start_endpoints(starter, &sources, &endpoints);
     start_mirror(starter, &sources, &slices, &endpoints);
@@ -57,12 +57,13 @@ pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, nodes: &Cache<
     starter.follow(&sources.services, Source::all(&resources::SERVICES));
 }
 
-fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<WithTree<EndpointSlice>>) {
+fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<WithText<SliceMetadata>>) {
     let queue = Queue::new();
     let pace = sources.feed(&queue);
     let touched = queue.clone();
     slices.on_change(move |change| {
-        for slice in [change.old, change.new].into_iter().flatten().filter(|slice| slices::is_managed(slice))
+        for slice in
+            [change.old, change.new].into_iter().flatten().filter(|slice| slices::is_managed(&slice.metadata))
         {
             if let Some(service) = slice.metadata.labels.get(SERVICE_NAME) {
                 touched.add(Key::new(slice.metadata.namespace.clone(), service.clone()));
@@ -94,14 +95,14 @@ fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Wit
     starter.work(controller, queue, WORKERS, sources.synced_and(slices.synced()));
 }
 
-fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cache<WithTree<Endpoints>>) {
+fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cache<WithText<Named>>) {
     let queue = Queue::new();
     let pace = sources.feed(&queue);
     let (touched, services) = (queue.clone(), sources.services.clone());
     endpoints.on_change(move |change| {
         let key = change.latest().metadata().key();
         let is_lost = change.new.is_none() && services.get(&key).is_some_and(|service| service.selects());
-        if is_lost || subsets::is_managed(change.latest()) {
+        if is_lost || subsets::is_managed(change.latest().metadata()) {
             touched.add(key);
         }
     });
@@ -123,8 +124,8 @@ fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cac
 fn start_mirror(
     starter: &mut Starter<'_>,
     sources: &Sources,
-    slices: &Cache<WithTree<EndpointSlice>>,
-    endpoints: &Cache<WithTree<Endpoints>>,
+    slices: &Cache<WithText<SliceMetadata>>,
+    endpoints: &Cache<WithText<Named>>,
 ) {
     let queue = Queue::new();
     let changed = queue.clone();
@@ -133,7 +134,8 @@ fn start_mirror(
     endpoints.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
     slices.on_change(move |change| {
-        for slice in [change.old, change.new].into_iter().flatten().filter(|slice| mirror::is_managed(slice))
+        for slice in
+            [change.old, change.new].into_iter().flatten().filter(|slice| mirror::is_managed(&slice.metadata))
         {
             if let Some(service) = slice.metadata.labels.get(SERVICE_NAME) {
                 touched.add(Key::new(slice.metadata.namespace.clone(), service.clone()));
@@ -230,6 +232,19 @@ fn services_of(change: &Change<'_, Pod>, services: &Cache<Service>) -> Vec<Key> 
     endpoints.flat_map(|pod| selecting(services, pod)).collect()
 }
 
+/// The slices of a Service that one controller manages.
+fn managed_slices(
+    cache: &Cache<WithText<SliceMetadata>>,
+    key: &Key,
+    is_managed: fn(&Metadata) -> bool,
+) -> Vec<Arc<WithTree<EndpointSlice>>> {
+    let all = cache.group(&slices_of(&key.namespace, &key.name));
+    all.iter()
+        .filter(|slice| is_managed(&slice.metadata))
+        .map(|slice| Arc::new(EndpointSlice::of(slice)))
+        .collect()
+}
+
 struct SliceController {
     writer: SliceWriter,
     triggers: Triggers,
@@ -237,7 +252,7 @@ struct SliceController {
     reporter: Reporter,
     cpus: Arc<Mutex<ZoneCpus>>,
     sources: Sources,
-    slices: Cache<WithTree<EndpointSlice>>,
+    slices: Cache<WithText<SliceMetadata>>,
 }
 
 impl Reconcile for SliceController {
@@ -265,8 +280,7 @@ impl Reconcile for SliceController {
             return Ok(Next::After(pause));
         }
         let pods = self.sources.selected_pods(&service);
-        let mut slices = self.slices.group(&slices_of(&key.namespace, &key.name));
-        slices.retain(|slice| slices::is_managed(slice));
+        let slices = managed_slices(&self.slices, key, slices::is_managed);
         let view = slices::View {
             service: &service,
             pods: &pods,
@@ -355,8 +369,8 @@ struct MirrorController {
     writer: SliceWriter,
     recorder: Recorder,
     services: Cache<Service>,
-    slices: Cache<WithTree<EndpointSlice>>,
-    endpoints: Cache<WithTree<Endpoints>>,
+    slices: Cache<WithText<SliceMetadata>>,
+    endpoints: Cache<WithText<Named>>,
 }
 
 impl Reconcile for MirrorController {
@@ -369,8 +383,7 @@ impl Reconcile for MirrorController {
             return Ok(Next::Retry);
         }
         let (endpoints, service) = (self.endpoints.get(key), self.services.get(key));
-        let mut slices = self.slices.group(&slices_of(&key.namespace, &key.name));
-        slices.retain(|slice| mirror::is_managed(slice));
+        let slices = managed_slices(&self.slices, key, mirror::is_managed);
         if endpoints.is_none() && slices.is_empty() {
             self.writer.written.forget(key);
             return Ok(Next::Change);
@@ -378,7 +391,10 @@ impl Reconcile for MirrorController {
         if !self.writer.written.satisfied(key, &self.slices, runtime::clock::now()) {
             return Ok(Next::After(LAG_PAUSE));
         }
-        let plan = mirror::plan(endpoints.as_deref().map(|whole| &**whole), service.as_deref(), &slices);
+        // Most Services have a selector, and their Endpoints need not be parsed.
+        let may_be_mirrored = service.as_ref().is_some_and(|service| service.spec.selector.is_empty());
+        let endpoints = endpoints.filter(|_| may_be_mirrored).map(|cached| Endpoints::of(&cached));
+        let plan = mirror::plan(endpoints.as_deref(), service.as_deref(), &slices);
         if let Some(endpoints) = &endpoints {
             self.record_events(endpoints, &plan);
         }
@@ -429,7 +445,7 @@ struct EndpointsController {
     pace: Arc<Pace>,
     recorder: Recorder,
     sources: Sources,
-    endpoints: Cache<WithTree<Endpoints>>,
+    endpoints: Cache<WithText<Named>>,
     written: Expectations,
 }
 
@@ -460,8 +476,8 @@ impl Reconcile for EndpointsController {
         }
         let pods = self.sources.selected_pods(&service);
         let trigger = self.triggers.next(&service, &pods);
-        let resource = &resources::ENDPOINTS;
-        let (answer, reason, what) = match subsets::plan(&service, &pods, current.as_deref(), trigger) {
+        let (resource, current) = (&resources::ENDPOINTS, current.map(|cached| Endpoints::of(&cached)));
+        let (answer, reason, what) = match subsets::plan(&service, &pods, current.as_ref(), trigger) {
             None => return Ok(Next::Change),
             Some(subsets::Action::Create(tree)) => {
                 let answer = self.client.create(resource, (&key.namespace, "", ""), &tree).await;
@@ -484,7 +500,7 @@ impl Reconcile for EndpointsController {
                 let text = format!("{what}: {}", failure::message(&error));
                 let mut regarding = Regarding::new(resource, &service.metadata);
                 if let Some(current) = &current {
-                    regarding = Regarding::new(resource, current.metadata());
+                    regarding = Regarding::new(resource, &current.metadata);
                 }
                 self.recorder.event(regarding, Severity::Warning, reason, text);
                 Err(error)
@@ -495,7 +511,7 @@ impl Reconcile for EndpointsController {
 
 impl EndpointsController {
     /// Deletes the Endpoints object of a deleted Service.
-    async fn remove(&self, key: &Key, current: Option<&WithTree<Endpoints>>) -> Result<Next, kube::Error> {
+    async fn remove(&self, key: &Key, current: Option<&WithText<Named>>) -> Result<Next, kube::Error> {
         let Some(current) = current else { return Ok(Next::Change) };
         let options = DeleteOptions::of(&current.metadata.uid);
         match self.client.delete(&resources::ENDPOINTS, &key.namespace, &key.name, &options).await {

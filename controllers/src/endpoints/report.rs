@@ -9,7 +9,8 @@ use runtime::{Cache, Key, Recorder, Regarding, Severity};
 
 use super::slices::{self, Action, FamilyPlan, HintOutcome};
 use crate::metrics::{Family, Samples, real};
-use crate::views::{EndpointSlice, Service, WithTree};
+use crate::views::service::SliceMetadata;
+use crate::views::{Service, WithText};
 use crate::{Metrics, resources};
 
 const SYNCS: Family = Family {
@@ -77,7 +78,7 @@ impl Reporter {
     pub(super) fn new(
         metrics: Metrics,
         recorder: Recorder,
-        slices: Cache<WithTree<EndpointSlice>>,
+        slices: Cache<WithText<SliceMetadata>>,
     ) -> Reporter {
         let summaries = Arc::<Summaries>::default();
         let all = Arc::clone(&summaries);

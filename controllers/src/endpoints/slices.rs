@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use runtime::OwnerReference;
+use runtime::{Metadata, OwnerReference};
 
 use super::TRIGGER_TIME;
 use super::hints::{self, ZoneShares};
@@ -70,8 +70,8 @@ pub(crate) struct FamilyPlan {
 type DesiredEndpoints = BTreeMap<String, Value>;
 
 /// Whether this controller manages a slice.
-pub(super) fn is_managed(slice: &EndpointSlice) -> bool {
-    slice.metadata.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
+pub(super) fn is_managed(slice: &Metadata) -> bool {
+    slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
 }
 
 /// The writes that update the slices.
@@ -332,9 +332,9 @@ fn create(view: &View<'_>, family: &str, ports: &[Value], endpoints: &[Value]) -
             "ownerReferences": [OwnerReference::controlled_by("v1", "Service", service)],
         },
         "addressType": family,
-        "endpoints": endpoints,
         "ports": ports,
     });
+    tree["endpoints"] = endpoints.to_vec().into();
     set_trigger(view, &mut tree);
     Action::Create(tree)
 }
@@ -342,7 +342,7 @@ fn create(view: &View<'_>, family: &str, ports: &[Value], endpoints: &[Value]) -
 fn update(view: &View<'_>, draft: &Draft<'_>) -> Action {
     let mut tree = draft.slice.tree.clone();
     tree["metadata"]["labels"] = json!(labels(view.service));
-    tree["endpoints"] = json!(draft.endpoints);
+    tree["endpoints"] = draft.endpoints.clone().into();
     set_trigger(view, &mut tree);
     Action::Update { name: draft.slice.metadata.name.clone(), tree }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use json_tree::{Map, Value, json};
+use runtime::Metadata;
 
 use super::TRIGGER_TIME;
 use super::ports::{PORTS_MAX, address_of, has_hostname, is_endpoint, numbers};
@@ -28,8 +29,8 @@ pub(crate) enum Action {
 }
 
 /// Whether this controller manages an object.
-pub(super) fn is_managed(endpoints: &Endpoints) -> bool {
-    endpoints.metadata.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
+pub(super) fn is_managed(endpoints: &Metadata) -> bool {
+    endpoints.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER)
 }
 
 /// The write that updates the object, if one is needed.

@@ -15,17 +15,12 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use runtime::OwnerReference;
+use runtime::{Object as _, OwnerReference};
 
-use crate::views::Ownership;
+use super::ownership::Ownership;
 
 /// Number of absent owners that are remembered, as in upstream's cache.
 const ABSENT_MAX: usize = 500;
-
-/// Finalizer of an owner that is deleted after its blocking dependents.
-pub(crate) const FOREGROUND: &str = "foregroundDeletion";
-/// Finalizer of an owner that is deleted after the references of its dependents to it.
-pub(crate) const ORPHAN: &str = "orphan";
 
 /// Identifies an object and its place in the API.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,45 +62,40 @@ impl GraphNode {
     }
 
     pub(crate) fn identity(&self) -> Identity {
-        let metadata = &self.object.metadata;
         Identity {
             api_version: self.kind.api_version.clone(),
             kind: self.kind.kind.clone(),
-            namespace: metadata.namespace.clone(),
-            name: metadata.name.clone(),
-            uid: metadata.uid.clone(),
+            namespace: self.namespace().to_owned(),
+            name: self.object.name().to_owned(),
+            uid: self.uid().to_owned(),
         }
     }
 
     pub(crate) fn uid(&self) -> &str {
-        &self.object.metadata.uid
+        self.object.uid()
     }
 
     pub(crate) fn namespace(&self) -> &str {
-        &self.object.metadata.namespace
+        self.object.namespace()
     }
 
     fn owners(&self) -> &[OwnerReference] {
-        &self.object.metadata.owner_references
+        &self.object.owners
     }
 
     /// Whether deletion was requested.
     pub(crate) fn deleting(&self) -> bool {
-        self.object.metadata.deleting()
+        self.object.deleting()
     }
 
     /// Whether the object waits for the deletion of its blocking dependents.
     pub(crate) fn foreground(&self) -> bool {
-        self.deleting() && self.has(FOREGROUND)
+        self.object.deletion.is_some_and(|deletion| deletion.is_foreground)
     }
 
     /// Whether the object waits until its dependents no longer refer to it.
     fn orphaning(&self) -> bool {
-        self.deleting() && self.has(ORPHAN)
-    }
-
-    fn has(&self, finalizer: &str) -> bool {
-        self.object.metadata.finalizers.iter().any(|name| name == finalizer)
+        self.object.deletion.is_some_and(|deletion| deletion.is_orphaning)
     }
 
     fn blocks(&self, owner: &str) -> bool {
@@ -123,7 +113,7 @@ impl GraphNode {
     /// Whether a reference matches the object. References have no namespace.
     fn matches(&self, reference: &OwnerReference) -> bool {
         reference.uid == self.uid()
-            && reference.name == self.object.metadata.name
+            && reference.name == self.object.name()
             && reference.kind == self.kind.kind
             && reference.api_version == self.kind.api_version
     }
@@ -131,7 +121,7 @@ impl GraphNode {
 
 impl std::fmt::Display for GraphNode {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "{} {}", self.kind.kind, self.object.metadata.key())
+        write!(out, "{} {}", self.kind.kind, self.object.key())
     }
 }
 
@@ -227,16 +217,21 @@ impl Graph {
     /// Records an object that was created or changed.
     pub(crate) fn observe(&mut self, item: GraphNode) -> Effects {
         let mut found = Effects::default();
-        let uid = item.uid().to_owned();
-        self.aside.remove(uid.as_str());
-        let old = self.items.take(uid.as_str());
+        let uid = item.uid();
+        self.aside.remove(uid);
+        let old = self.items.replace(item.clone());
+        if old.as_ref().is_some_and(|old| {
+            old.object.owners == item.object.owners && old.object.deletion == item.object.deletion
+        }) {
+            return found;
+        }
         let old_owners: &[OwnerReference] = old.as_ref().map_or(&[], GraphNode::owners);
         self.unblock(old_owners, &item, &mut found);
         for reference in old_owners {
-            self.unlink(&reference.uid, &uid);
+            self.unlink(&reference.uid, uid);
         }
         for reference in item.owners() {
-            self.dependents.entry(reference.uid.clone()).or_default().insert(uid.clone());
+            self.dependents.entry(reference.uid.clone()).or_default().insert(uid.to_owned());
         }
         let added = item.owners().iter().filter(|reference| !old_owners.contains(reference));
         let mut is_doubtful = false;
@@ -244,13 +239,12 @@ impl Graph {
             is_doubtful |= self.is_doubtful(&item, reference, &mut found);
         }
         if is_doubtful {
-            found.work.push(Work::Collect(uid.clone()));
+            found.work.push(Work::Collect(uid.to_owned()));
         }
         if old.is_none() {
             self.check_dependents(&item, &mut found);
         }
         self.transitions(old.as_ref(), &item, &mut found);
-        self.items.insert(item);
         found
     }
 
@@ -297,7 +291,7 @@ impl Graph {
 
     /// Whether an owner reference may be invalid, so that the server must be asked.
     fn is_doubtful(&self, dependent: &GraphNode, reference: &OwnerReference, found: &mut Effects) -> bool {
-        let Some(owner) = self.get(&reference.uid) else { return true };
+        let Some(owner) = self.get(&reference.uid).filter(|owner| *owner != dependent) else { return true };
         if owner.is_in_other_namespace(dependent) {
             let (dependent, reference) = (dependent.identity(), reference.clone());
             found.wrong.push(WrongNamespace { dependent, reference });
@@ -309,7 +303,7 @@ impl Graph {
 
     /// Checks the references to an owner that was observed after its dependents.
     fn check_dependents(&self, owner: &GraphNode, found: &mut Effects) {
-        for dependent in self.dependents(owner.uid()) {
+        for dependent in self.dependents(owner.uid()).into_iter().filter(|dependent| *dependent != owner) {
             let references = dependent.owners().iter().filter(|reference| reference.uid == owner.uid());
             for reference in references {
                 let is_invalid = owner.is_in_other_namespace(dependent);
@@ -327,7 +321,7 @@ impl Graph {
     /// Adds the owners that no longer have to wait for this dependent.
     fn unblock(&self, old_owners: &[OwnerReference], item: &GraphNode, found: &mut Effects) {
         for reference in old_owners.iter().filter(|reference| reference.block_owner_deletion == Some(true)) {
-            let known = self.items.contains(reference.uid.as_str());
+            let known = reference.uid != item.uid() && self.items.contains(reference.uid.as_str());
             if known && !item.blocks(&reference.uid) {
                 found.work.push(Work::Collect(reference.uid.clone()));
             }
@@ -369,8 +363,9 @@ fn referenced(reference: &OwnerReference, namespace: &str) -> Identity {
 
 #[cfg(test)]
 mod tests {
-    use runtime::Metadata;
+    use json_tree::json;
 
+    use super::super::ownership::{FOREGROUND, ORPHAN};
     use super::*;
 
     /// Each step is an object, followed by the expected work. An object is `UID`, `<OWNER` for each owner
@@ -403,17 +398,16 @@ mod tests {
         let step = step.trim_end_matches(['?', '~']);
         let mut parts = step.split('<');
         let uid = parts.next().unwrap_or_default();
-        let metadata = Metadata {
-            name: uid.to_owned(),
-            namespace: namespace.to_owned(),
-            uid: uid.to_owned(),
-            finalizers: deleting_with.iter().map(|(_, name)| (*name).to_owned()).collect(),
-            deletion_timestamp: deleting_with.map(|_| jiff::Timestamp::UNIX_EPOCH),
-            owner_references: Vec::from_iter(parts.map(reference)).into(),
-            ..Metadata::default()
-        };
+        let object = json!({"metadata": {
+            "name": uid,
+            "namespace": namespace,
+            "uid": uid,
+            "finalizers": Vec::from_iter(deleting_with.map(|(_, name)| name)),
+            "deletionTimestamp": deleting_with.map(|_| "2026-01-01T00:00:00Z"),
+            "ownerReferences": Vec::from_iter(parts.map(reference)),
+        }});
         let kind = Kind { api_version: "v1".to_owned(), kind: "Thing".to_owned() };
-        GraphNode::new(&Arc::new(kind), &Arc::new(Ownership { metadata }))
+        GraphNode::new(&Arc::new(kind), &Arc::new(json_tree::from_value(object).expect("an object")))
     }
 
     fn reference(part: &str) -> OwnerReference {

@@ -8,6 +8,7 @@
 
 mod graph;
 mod monitors;
+mod ownership;
 mod plan;
 
 use std::collections::BTreeSet;
@@ -24,8 +25,9 @@ use runtime::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::graph::{Effects, FOREGROUND, Graph, GraphNode, Identity, ORPHAN, Work};
+use self::graph::{Effects, Graph, GraphNode, Identity, Work};
 use self::monitors::{Listeners, Monitors};
+use self::ownership::{FOREGROUND, ORPHAN};
 use self::plan::{Decision, Dependents, Finalizers, OwnerState};
 use crate::Starter;
 use crate::namespace::DeletionListener;

@@ -5,16 +5,16 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use runtime::{Cache, Client, Resource, Source};
+use runtime::{Cache, Client, Object as _, Resource, Source};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::SharedGraph;
 use super::graph::{GraphNode, Kind};
+use super::ownership::Ownership;
 use crate::catalog::Catalog;
 use crate::namespace::DeletionListener;
 use crate::quota::UsageListener;
-use crate::views::Ownership;
 
 /// Resources whose objects define other resources.
 const DEFINITIONS: [&str; 2] = ["customresourcedefinitions", "apiservices"];
@@ -177,14 +177,13 @@ impl Monitors {
         let defines = DEFINITIONS.contains(&&*resource.plural);
         cache.on_change(move |change| {
             // Another uid under the same name means that the old object was deleted between two lists.
-            let replaced =
-                change.old.filter(|old| change.new.is_none_or(|new| new.metadata.uid != old.metadata.uid));
+            let replaced = change.old.filter(|old| change.new.is_none_or(|new| new.uid() != old.uid()));
             if let Some(old) = replaced {
-                listeners.known.remove(&old.metadata.uid);
-                listeners.emptied.object_deleted(&old.metadata.namespace);
+                listeners.known.remove(old.uid());
+                listeners.emptied.object_deleted(old.namespace());
             }
             if let Some(old) = change.old.filter(|_| varies || replaced.is_some()) {
-                listeners.freed.reduced(&group, &plural, &old.metadata.namespace);
+                listeners.freed.reduced(&group, &plural, old.namespace());
             }
             if let Some(new) = change.new {
                 listeners.known.observe(GraphNode::new(&kind, new));

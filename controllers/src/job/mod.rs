@@ -162,7 +162,7 @@ impl Jobs {
         if plan::is_indexed(job) {
             return self.control.create_distinct(job.metadata(), &pods).await;
         }
-        self.control.create_all(job.metadata(), &pods.iter().collect::<Vec<_>>()).await
+        self.control.create_all(job.metadata(), &pods.iter().collect::<Vec<_>>()).await.map(drop)
     }
 
     /// Removes the finalizer of a pod that has been counted.

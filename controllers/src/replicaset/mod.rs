@@ -118,18 +118,19 @@ impl Reconcile for ReplicaSets {
         let has_surplus = active.len() > usize::try_from(set.spec.replicas).unwrap_or(0);
         let related_on_node = if has_surplus { self.related_on_node(&set) } else { BTreeMap::new() };
         let view = View { set: &set, active, terminating, related_on_node, now };
-        let failure = match plan::plan(&view) {
+        let created = match plan::plan(&view) {
             Some(Action::Create(_))
                 if terminating > 0
                     && !is_alive(&self.control.client, self.kind.resource, set.metadata()).await? =>
             {
                 return Ok(Next::After(LAG_PAUSE));
             }
-            Some(action) => self.execute(&set, action).await.err(),
-            None => None,
+            Some(action) => self.execute(&set, action).await,
+            None => Ok(0),
         };
+        let (created, failure) = (*created.as_ref().unwrap_or(&0), created.err());
         let words = failure.as_ref().map(failure::message);
-        let mut status = plan::status(&view, words.as_deref());
+        let mut status = plan::with_created(plan::status(&view, words.as_deref()), created);
         status.terminating_replicas = status.terminating_replicas.filter(|_| self.kind.counts_terminating);
         let pause = self.pace.pause(key).filter(|_| plan::may_wait(&set, &status));
         if pause.is_none() && set.status != status {
@@ -164,14 +165,15 @@ impl ReplicaSets {
         on_node
     }
 
-    async fn execute(&self, set: &Set, action: Action) -> Result<(), kube::Error> {
+    /// Returns the number of new pods.
+    async fn execute(&self, set: &Set, action: Action) -> Result<usize, kube::Error> {
         let metadata = set.metadata();
         match action {
             Action::Create(count) => {
                 let pod = pod_of(&set.tree(), self.kind.resource, metadata);
                 self.control.create_all(metadata, &podcontrol::burst(std::iter::repeat_n(&pod, count))).await
             }
-            Action::Delete(pods) => self.control.delete_all(metadata, pods).await,
+            Action::Delete(pods) => self.control.delete_all(metadata, pods).await.map(|()| 0),
         }
     }
 

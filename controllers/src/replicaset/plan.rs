@@ -97,6 +97,13 @@ pub(crate) fn status(view: &View<'_>, failure: Option<&str>) -> ReplicaSetStatus
     }
 }
 
+/// Counts the pods that the step has created, so that their arrival in the cache causes no further write.
+pub(crate) fn with_created(mut status: ReplicaSetStatus, created: usize) -> ReplicaSetStatus {
+    status.replicas = status.replicas.saturating_add(count(created));
+    status.fully_labeled_replicas = status.fully_labeled_replicas.saturating_add(count(created));
+    status
+}
+
 /// Whether a new status only shows progress that more progress will follow. A rollout that does not know it yet is slower, but
 /// never removes too many pods.
 pub(crate) fn may_wait(set: &ReplicaSet, new: &ReplicaSetStatus) -> bool {

@@ -151,15 +151,17 @@ impl<'a> Attempt<'a> {
                     .get_or_insert_with(|| NodeScores::of(incoming, self.snapshot, node, state))
             })
             .collect();
-        let nodes: Vec<&Node> = fitting.iter().map(|(node, _)| *node).collect();
         let taints = normalized(locals.iter().map(|local| local.avoided_taints).collect());
-        let devices = fitting.iter().map(|(node, state)| self.devices.score(node, &state.allocatable));
+        let devices = fitting
+            .iter()
+            .take_while(|_| !self.devices.is_empty())
+            .map(|(node, state)| self.devices.score(node, &state.allocatable));
         let mut sums: Vec<i64> = locals.iter().map(|local| local.weighted).collect();
         for (plugin, scores) in [
             (Plugin::TaintToleration, taints.into_iter().map(|score| MAX - score).collect()),
             (Plugin::NodeAffinity, normalized(locals.iter().map(|local| local.preference).collect())),
-            (Plugin::InterPodAffinity, preferences.neighbors(&nodes)),
-            (Plugin::PodTopologySpread, preferences.spread(incoming, &nodes)),
+            (Plugin::InterPodAffinity, preferences.neighbors(fitting)),
+            (Plugin::PodTopologySpread, preferences.spread(incoming, self.snapshot, fitting)),
             (Plugin::DynamicResources, normalized(devices.collect())),
         ] {
             let weight = incoming.profile.weight(plugin);

@@ -67,5 +67,5 @@ async fn run(client: &Client, receiver: &mut mpsc::Receiver<QueuedBinding>) {
 
 async fn single(client: &Client, binding: &Value) -> Result<(), kube::Error> {
     let place = (str_at(binding, "metadata.namespace"), str_at(binding, "metadata.name"), "binding");
-    client.create(&resources::PODS, place, binding).await.map(drop)
+    client.submit(&resources::PODS, place, binding).await
 }

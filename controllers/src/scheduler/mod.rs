@@ -17,6 +17,7 @@ mod binding;
 mod config;
 mod cycle;
 mod devices;
+mod domains;
 mod evict;
 mod execute;
 mod explain;

@@ -54,8 +54,11 @@ pub(crate) struct PlacedPod {
 }
 
 impl PlacedPod {
-    pub(crate) fn new(pod: Arc<Pod>) -> PlacedPod {
-        PlacedPod { request: Request::of(&pod).into(), ports: host_ports(&pod), rules: Rules::of(&pod), pod }
+    /// The `similar` pods spare the computation of the request if one has the same.
+    pub(crate) fn new<'a>(pod: Arc<Pod>, similar: impl IntoIterator<Item = &'a PlacedPod>) -> PlacedPod {
+        let like = similar.into_iter().find(|other| Request::has_same_causes(&other.pod, &pod));
+        let request = like.map_or_else(|| Request::of(&pod).into(), |like| like.request.clone());
+        PlacedPod { request, ports: host_ports(&pod), rules: Rules::of(&pod), pod }
     }
 
     pub(crate) fn uid(&self) -> &str {

@@ -2,10 +2,9 @@
 //!
 //! Upstream: `pkg/scheduler/framework/plugins/interpodaffinity`, `pkg/scheduler/framework/plugins/podtopologyspread`.
 
-use std::collections::BTreeSet;
-
+use super::domains::NONE;
 use super::filter::IncomingPod;
-use super::node_state::PlacedPod;
+use super::node_state::{NodeState, PlacedPod};
 use super::profile::HOSTNAME;
 use super::rules::{Tally, Term};
 use super::snapshot::Snapshot;
@@ -57,11 +56,11 @@ impl Preferences {
     }
 
     /// Higher the more the pod and the pods near a node prefer each other, between 0 and 100. Empty if no pod does.
-    pub(crate) fn neighbors(&self, nodes: &[&Node]) -> Vec<i64> {
+    pub(crate) fn neighbors(&self, nodes: &[(&Node, &NodeState)]) -> Vec<i64> {
         if self.points.is_empty() {
             return Vec::new();
         }
-        let sums: Vec<i64> = nodes.iter().map(|node| self.points.sum(node)).collect();
+        let sums: Vec<i64> = nodes.iter().map(|(node, _)| self.points.sum(node)).collect();
         let (least, most) =
             (sums.iter().min().copied().unwrap_or(0), sums.iter().max().copied().unwrap_or(0));
         sums.into_iter()
@@ -75,7 +74,12 @@ impl Preferences {
         clippy::cast_possible_truncation,
         reason = "counts of pods and nodes are small"
     )]
-    pub(crate) fn spread(&self, incoming: &IncomingPod, nodes: &[&Node]) -> Vec<i64> {
+    pub(crate) fn spread(
+        &self,
+        incoming: &IncomingPod,
+        snapshot: &Snapshot,
+        nodes: &[(&Node, &NodeState)],
+    ) -> Vec<i64> {
         if self.spread.is_empty() {
             return Vec::new();
         }
@@ -83,22 +87,22 @@ impl Preferences {
         let is_lenient =
             incoming.pod.spec.topology_spread_constraints.is_empty() && incoming.profile.is_system_spread;
         let is_scored = |node: &Node| is_lenient || self.spread.iter().all(|one| one.domain(node).is_some());
-        let mut costs: Vec<Option<f64>> = nodes.iter().map(|node| is_scored(node).then_some(0.0)).collect();
+        let mut costs: Vec<Option<f64>> =
+            nodes.iter().map(|(node, _)| is_scored(node).then_some(0.0)).collect();
         for spread in &self.spread {
-            let domains: Vec<Option<&str>> = nodes.iter().map(|node| spread.domain(node)).collect();
+            let domains = spread.counts_near(snapshot, nodes);
             let scored = domains.iter().zip(&costs).filter(|(_, cost)| cost.is_some());
             let distinct = if spread.constraint.topology_key == HOSTNAME {
                 scored.count()
             } else {
-                let mut seen = BTreeSet::new();
-                scored.filter(|(domain, _)| seen.insert(**domain)).count()
+                let mut seen = vec![false; domains.iter().map(|(number, _)| number + 1).max().unwrap_or(0)];
+                scored.filter(|((number, _), _)| !std::mem::replace(&mut seen[*number], true)).count()
             };
             // Few domains differ more in their counts than many, so that they weigh less.
             let weight = ((distinct + 2) as f64).ln();
-            let cost =
-                |domain| spread.count(domain) as f64 * weight + (spread.constraint.max_skew - 1) as f64;
-            for (sum, domain) in costs.iter_mut().zip(domains) {
-                *sum = sum.map(|sum| sum + domain.map_or(0.0, cost));
+            let cost = |count: i64| count as f64 * weight + (spread.constraint.max_skew - 1) as f64;
+            for (sum, (number, count)) in costs.iter_mut().zip(domains) {
+                *sum = sum.map(|sum| sum + if number == NONE { 0.0 } else { cost(count) });
             }
         }
         let sums: Vec<Option<i64>> = costs.into_iter().map(|cost| Some(cost?.round() as i64)).collect();

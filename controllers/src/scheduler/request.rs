@@ -3,6 +3,7 @@
 //! Upstream: `pkg/scheduler/framework`, `pkg/scheduler/framework/plugins/noderesources`.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use api_objects::pod_resources::{self, InitContainer};
 use values::quantity;
@@ -40,10 +41,14 @@ impl Amounts {
         by_name(list).into()
     }
 
+    #[inline]
     pub(crate) fn get(&self, name: &str) -> i64 {
-        match COMMON.iter().position(|common| *common == name) {
-            Some(at) => self.common[at],
-            None => self.others.get(name).copied().unwrap_or(0),
+        match name {
+            "cpu" => self.common[0],
+            "memory" => self.common[1],
+            "ephemeral-storage" => self.common[2],
+            "pods" => self.common[3],
+            _ => self.others.get(name).copied().unwrap_or(0),
         }
     }
 
@@ -82,10 +87,30 @@ pub(crate) struct Request {
     pub(crate) nonzero: Amounts,
 }
 
+impl runtime::Part for Request {
+    fn empty() -> &'static Self {
+        static EMPTY: LazyLock<Request> = LazyLock::new(Request::default);
+        &EMPTY
+    }
+}
+
 impl Request {
     /// During a resize, the node holds the old amounts until its status has the new ones. The larger ones count.
     pub(crate) fn of(pod: &Pod) -> Request {
         Request { exact: total(pod, std::convert::identity), nonzero: total(pod, with_defaults) }
+    }
+
+    /// Whether two pods have the same request because they agree in all that it depends on. Their parts are mostly shared, so this
+    /// costs much less than [`Request::of`].
+    pub(crate) fn has_same_causes(one: &Pod, other: &Pod) -> bool {
+        fn causes(pod: &Pod) -> impl PartialEq {
+            let (spec, status) = (&pod.spec, &pod.status);
+            let statuses = [&status.container_statuses, &status.init_container_statuses]
+                .map(|all| all.iter().any(|one| one.resources.is_some()).then_some(all));
+            let held = (statuses, &status.resources, &status.allocated_resources, is_infeasible(pod));
+            (&spec.containers, &spec.init_containers, &spec.resources, &spec.overhead, held)
+        }
+        causes(one) == causes(other)
     }
 
     /// Whether any amount is less than in `other`.
@@ -148,13 +173,16 @@ fn total(pod: &Pod, adjusted: fn(ByName) -> ByName) -> Amounts {
 
 /// Raises requests to the amounts that the node reports. Only those count if the node has refused the resize for good.
 fn raise_to_held(requests: &mut ByName, pod: &Pod, reported: [&Resizable; 2]) {
-    let is_infeasible = pod.condition("PodResizePending").is_some_and(|one| one.reason == "Infeasible");
     for (name, texts) in [("cpu", reported.map(|one| &one.cpu)), ("memory", reported.map(|one| &one.memory))]
     {
-        let wanted = requests.remove(name).filter(|_| !is_infeasible);
+        let wanted = requests.remove(name).filter(|_| !is_infeasible(pod));
         let held = texts.into_iter().flatten().map(|text| amount(name, text));
         requests.extend(held.chain(wanted).max().map(|most| (name.to_owned(), most)));
     }
+}
+
+fn is_infeasible(pod: &Pod) -> bool {
+    pod.condition("PodResizePending").is_some_and(|one| one.reason == "Infeasible")
 }
 
 #[cfg(test)]
@@ -178,6 +206,37 @@ mod tests {
         check(json!({ "containers": [asks("1")], "initContainers": [asks("3"), sidecar] }), 3000);
         check(json!({ "containers": [asks("1")], "overhead": { "cpu": "250m" } }), 1250);
         check(json!({ "containers": [asks("1")], "resources": { "requests": { "cpu": "4" } } }), 4000);
+    }
+
+    #[test]
+    fn pods_with_the_same_causes_have_the_same_request() {
+        let pod = |choice: usize| -> Pod {
+            let cpu = |bit: usize| json!({ "cpu": ((1 + (choice >> bit & 1)) << bit).to_string() });
+            let container = |bit| json!([{ "name": "c", "restartPolicy": "Always", "resources": { "requests": cpu(bit) } }]);
+            let held = |bit: usize| (choice >> bit & 1 == 1).then(|| json!({ "requests": { "cpu": "900" } }));
+            let pod = json!({
+                "spec": { "containers": container(0), "initContainers": container(1), "overhead": cpu(2), "resources": held(3).unwrap_or_else(|| json!({})) },
+                "status": {
+                    "containerStatuses": [{ "name": "c", "restartCount": choice >> 4 & 1, "resources": held(5) }],
+                    "initContainerStatuses": [{ "name": "c", "resources": held(6) }],
+                    "resources": { "requests": { "cpu": (1000 + (choice >> 7 & 1)).to_string() } },
+                    "conditions": [{ "type": "PodResizePending", "reason": if choice >> 8 == 1 { "Infeasible" } else { "" } }],
+                },
+            });
+            json_tree::from_value(pod).unwrap()
+        };
+        let (pods, mut same) = (Vec::from_iter((0..512).map(pod)), 0);
+        for (at, bit) in (0..pods.len()).flat_map(|at| (0..9).map(move |bit| (at, bit))) {
+            let (one, other) = (&pods[at], &pods[at ^ (1 << bit)]);
+            if Request::has_same_causes(one, other) {
+                assert_eq!(Request::of(one), Request::of(other), "{at} {bit}");
+                same += 1;
+            }
+        }
+        assert_eq!(
+            same, 256,
+            "only the restarts of a container without resources in its status do not matter"
+        );
     }
 
     #[test]

@@ -58,6 +58,7 @@ impl NodeScores {
 
 impl Usage {
     /// `None` if the resource does not count: the node lacks it, or it is a special one that the pod does not request.
+    #[inline]
     fn of(
         name: &str,
         incoming: &IncomingPod,
@@ -102,7 +103,7 @@ fn preference(incoming: &IncomingPod, node: &Node) -> i64 {
 }
 
 /// The profile's score for the share of the resources that would be requested with the pod.
-fn allocated(incoming: &IncomingPod, state: &NodeState, usage: &dyn Fn(&str) -> Option<Usage>) -> i64 {
+fn allocated(incoming: &IncomingPod, state: &NodeState, usage: &impl Fn(&str) -> Option<Usage>) -> i64 {
     let (profile, mut sum, mut weights) = (&incoming.profile, 0, 0);
     for (name, weight) in &profile.scored {
         let Some(Usage { allocatable, before, added }) = usage(name) else { continue };
@@ -137,14 +138,16 @@ fn shaped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
     let next = points.partition_point(|(percent, _)| i128::from(*percent) * whole < at);
     let ((left, low), (right, high)) = (points[next.saturating_sub(1)], points[next.min(points.len() - 1)]);
     let rise = i128::from(high - low) * (at - i128::from(left) * whole);
-    low + rise
-        .checked_div_euclid(i128::from(right - left) * whole)
-        .and_then(|rise| i64::try_from(rise).ok())
-        .unwrap_or(0)
+    let run = i128::from(right - left) * whole;
+    // A division of 128 bits is a call that takes longer than the rest of a score.
+    if let (Ok(rise), Ok(run @ 1..)) = (i64::try_from(rise), i64::try_from(run)) {
+        return low + rise.div_euclid(run);
+    }
+    low + rise.checked_div_euclid(run).and_then(|rise| i64::try_from(rise).ok()).unwrap_or(0)
 }
 
 /// Higher if the pod makes the usage of the resources more balanced.
-fn balanced(incoming: &IncomingPod, usage: &dyn Fn(&str) -> Option<Usage>) -> i64 {
+fn balanced(incoming: &IncomingPod, usage: &impl Fn(&str) -> Option<Usage>) -> i64 {
     let (exact, names) = (&incoming.request.exact, incoming.profile.balanced.iter().map(|(name, _)| name));
     if names.clone().all(|name| exact.get(name) == 0) {
         return 0;
@@ -169,6 +172,9 @@ fn balanced(incoming: &IncomingPod, usage: &dyn Fn(&str) -> Option<Usage>) -> i6
 
 /// Higher the more of the pod's images the node already has.
 fn images(incoming: &IncomingPod, node: &Node, total: usize) -> i64 {
+    if incoming.images.is_empty() {
+        return 0;
+    }
     let spec = &incoming.pod.spec;
     let mut sum: i64 = 0;
     for (name, nodes) in &incoming.images {

@@ -9,6 +9,7 @@ use api_objects::selector::includes;
 use runtime::{Key, LabelSelector};
 
 use super::devices::inventory::Inventory;
+use super::domains::Topologies;
 use super::label_index::LabelIndex;
 use super::meter::Meter;
 use super::node_state::{NodeState, PlacedPod};
@@ -60,6 +61,7 @@ pub(crate) struct Snapshot {
     namespaces: Namespaces,
     budgets: BTreeMap<Key, Arc<Budget>>,
     pub(crate) storage: Storage,
+    pub(crate) topologies: Topologies,
 }
 
 impl Snapshot {
@@ -184,7 +186,7 @@ impl Snapshot {
             self.drop_if_empty(&before);
         }
         if !node.is_empty() {
-            let (slot, placed) = (self.slot_for(node), PlacedPod::new(Arc::clone(pod)));
+            let (slot, placed) = (self.slot_for(node), PlacedPod::new(Arc::clone(pod), []));
             self.states[slot].nominated.push(placed.clone());
             self.nominated.insert(uid.clone(), node.to_owned());
             self.record(placed, slot, 0);
@@ -254,6 +256,9 @@ impl Snapshot {
         if !self.node(&name).is_some_and(|(old, _)| is_same(old)) {
             self.invalidate();
         }
+        if self.node(&name).is_none_or(|(old, _)| old.metadata.labels != node.metadata.labels) {
+            self.topologies = Topologies::default();
+        }
         self.count_node(&name, false);
         let slot = self.slot_for(&name);
         self.states[slot].allocatable = Amounts::of(&node.status.allocatable);
@@ -300,13 +305,15 @@ impl Snapshot {
         let known = self.slots.get(node).and_then(|slot| self.states[*slot].pods.get_mut(&uid));
         if let Some(known) = known
             && compared(&known.pod) == compared(&pod)
-            && *known.request == Request::of(&pod)
+            && (Request::has_same_causes(&known.pod, &pod) || *known.request == Request::of(&pod))
         {
             known.pod = pod;
             return false;
         }
         self.unplace(&uid);
-        let (slot, placed) = (self.slot_for(node), PlacedPod::new(pod));
+        // The last move is that of its earlier version, or often that of another replica.
+        let placed = PlacedPod::new(pod, self.journal.back().map(|moved| &moved.placed));
+        let slot = self.slot_for(node);
         self.count_owned(&placed, node, 1);
         self.storage.use_claims(&placed.pod, true);
         self.states[slot].put(placed.clone());

@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 
 use runtime::LabelSelector;
 
+use super::domains::NONE;
 use super::filter::{IncomingPod, node_matches, untolerated};
 use super::meter;
+use super::node_state::NodeState;
 use super::rules::{Selection, with_label_keys};
 use super::snapshot::Snapshot;
 use super::view::{Node, Pod, SpreadConstraint};
@@ -133,6 +135,31 @@ impl Spread {
 
     pub(crate) fn count(&self, domain: &str) -> i64 {
         self.counts.get(domain).copied().unwrap_or(0)
+    }
+
+    /// For each node, the number of its domain and the pods in that. Without the label, they are [`NONE`] and zero.
+    pub(crate) fn counts_near(
+        &self,
+        snapshot: &Snapshot,
+        nodes: &[(&Node, &NodeState)],
+    ) -> Vec<(usize, i64)> {
+        let slots = nodes.iter().map(|(node, state)| (*node, state.slot));
+        snapshot.topologies.read(&self.constraint.topology_key, slots, |numbers, domains| {
+            if self.counts.len() > nodes.len() {
+                let count = |node| self.domain(node).map_or(0, |domain| self.count(domain));
+                return numbers
+                    .into_iter()
+                    .zip(nodes)
+                    .map(|(number, (node, _))| (number, count(node)))
+                    .collect();
+            }
+            let mut counts = vec![0; domains.bound()];
+            for (domain, count) in &self.counts {
+                domains.number(domain).into_iter().for_each(|number| counts[number] = *count);
+            }
+            debug_assert_eq!(counts[NONE], 0);
+            numbers.into_iter().map(|number| (number, counts[number])).collect()
+        })
     }
 
     /// How many more pods than the emptiest domain this one would have with the pod.

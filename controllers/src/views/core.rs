@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
-use runtime::{Metadata, OwnerReference, View};
-use serde::{Deserialize, Deserializer};
+use runtime::{Metadata, View};
+use serde::Deserialize;
 
 /// An object of any kind of which only the metadata is read.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -14,62 +13,6 @@ pub(crate) struct Named {
 }
 
 impl View for Named {
-    fn metadata(&self) -> &Metadata {
-        &self.metadata
-    }
-}
-
-/// An object of any kind of which only owners and finalizers are read.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Ownership {
-    pub(crate) metadata: Metadata,
-}
-
-/// The fields of the metadata that an [`Ownership`] has. The garbage collector keeps one for every object of
-/// the cluster and decodes every change, so labels and annotations are skipped.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct Owned {
-    name: String,
-    namespace: String,
-    uid: String,
-    resource_version: String,
-    owner_references: runtime::Shared<Vec<OwnerReference>>,
-    finalizers: Vec<String>,
-    deletion_timestamp: Option<Timestamp>,
-}
-
-impl<'de> Deserialize<'de> for Ownership {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
-        struct Object {
-            metadata: Owned,
-        }
-        let Owned {
-            name,
-            namespace,
-            uid,
-            resource_version,
-            owner_references,
-            finalizers,
-            deletion_timestamp,
-        } = Object::deserialize(deserializer)?.metadata;
-        let metadata = Metadata {
-            name,
-            namespace,
-            uid,
-            resource_version,
-            owner_references,
-            finalizers,
-            deletion_timestamp,
-            ..Metadata::default()
-        };
-        Ok(Ownership { metadata })
-    }
-}
-
-impl View for Ownership {
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }

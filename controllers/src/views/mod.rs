@@ -13,7 +13,7 @@ mod with_tree;
 pub(crate) mod workload;
 
 pub(crate) use self::binding::Binding;
-pub(crate) use self::core::{ConfigMap, Named, Namespace, Ownership};
+pub(crate) use self::core::{ConfigMap, Named, Namespace};
 pub(crate) use self::node::{Lease, Node};
 pub(crate) use self::pod::Pod;
 pub(crate) use self::service::{EndpointSlice, Endpoints, Service};

@@ -1,7 +1,7 @@
 //! The fields of nodes and their leases that the node controllers read.
 
 use jiff::Timestamp;
-use runtime::{Metadata, View};
+use runtime::{Metadata, Shared, View};
 use serde::{Deserialize, Serialize};
 
 use super::pod::{self, Condition};
@@ -47,7 +47,7 @@ impl Taint {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct NodeStatus {
     pub(crate) allocatable: Allocatable,
-    pub(crate) conditions: Vec<Condition>,
+    pub(crate) conditions: Vec<Shared<Condition>>,
     pub(crate) volumes_in_use: Vec<String>,
     pub(crate) volumes_attached: Vec<json_tree::Value>,
 }

@@ -5,11 +5,12 @@ pub(crate) mod placement;
 pub(crate) mod volume;
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use api_objects::tree::str_at;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use runtime::{Key, Labels, Metadata, Shared, View};
+use runtime::{Key, Labels, Metadata, Part, Shared, View};
 use serde::Deserialize;
 
 use self::container::{AppliedResources, Resizable, ResourceList, Resources};
@@ -91,7 +92,7 @@ pub(crate) struct PodStatus {
     pub(crate) reason: Box<str>,
     pub(crate) resource_claim_statuses: Box<[DeviceClaim]>,
     #[serde(deserialize_with = "runtime::exact")]
-    pub(crate) conditions: Vec<Condition>,
+    pub(crate) conditions: Vec<Shared<Condition>>,
     #[serde(rename = "podIP")]
     pub(crate) pod_ip: String,
     #[serde(rename = "podIPs", deserialize_with = "runtime::exact")]
@@ -111,8 +112,8 @@ pub(crate) struct PodIp {
     pub(crate) ip: String,
 }
 
-/// A condition of a pod or node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+/// A condition of a pod or node. Its times have whole seconds, so those that start together share it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Condition {
     pub(crate) r#type: String,
@@ -121,6 +122,13 @@ pub(crate) struct Condition {
     pub(crate) message: String,
     pub(crate) last_transition_time: Option<Timestamp>,
     pub(crate) last_heartbeat_time: Option<Timestamp>,
+}
+
+impl Part for Condition {
+    fn empty() -> &'static Self {
+        static EMPTY: LazyLock<Condition> = LazyLock::new(Condition::default);
+        &EMPTY
+    }
 }
 
 impl Pod {
@@ -221,18 +229,18 @@ pub(crate) fn is_terminal(phase: &str) -> bool {
 }
 
 /// The condition of a type.
-pub(crate) fn condition<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition> {
-    conditions.iter().find(|condition| condition.r#type == kind)
+pub(crate) fn condition<'a>(conditions: &'a [Shared<Condition>], kind: &str) -> Option<&'a Condition> {
+    conditions.iter().map(|condition| &**condition).find(|condition| condition.r#type == kind)
 }
 
 /// Cache group of the objects that a controller owns, by its uid.
 pub(crate) fn controlled_by(uid: &str) -> String {
-    format!("controller={uid}")
+    ["controller=", uid].concat()
 }
 
 /// Cache group of the objects of a namespace without a controller.
 pub(crate) fn orphans_of(namespace: &str) -> String {
-    format!("orphans={namespace}")
+    ["orphans=", namespace].concat()
 }
 
 /// Whether a toleration of a ResourceClaim tolerates a taint of a device.
@@ -258,7 +266,7 @@ pub(crate) fn naming_devices(namespace: &str, name: &str) -> String {
 
 /// Cache group of the pods of a node.
 pub(crate) fn on_node(name: &str) -> String {
-    format!("node={name}")
+    ["node=", name].concat()
 }
 
 impl View for Pod {

@@ -6,6 +6,8 @@ use json_tree::Value;
 use runtime::{Metadata, View};
 use serde::Deserialize;
 
+use super::{Named, WithText, WithTree};
+
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Service {
@@ -95,7 +97,27 @@ pub(crate) struct EndpointSlice {
     pub(crate) ports: Option<Vec<Value>>,
 }
 
-impl View for EndpointSlice {
+/// What a cache decodes of an EndpointSlice. It keeps the rest as text, which takes a fifth of the memory of a tree.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SliceMetadata {
+    pub(crate) metadata: Metadata,
+}
+
+impl EndpointSlice {
+    pub(crate) fn of(cached: &WithText<SliceMetadata>) -> WithTree<EndpointSlice> {
+        let tree = cached.tree();
+        let slice = EndpointSlice {
+            metadata: cached.metadata.clone(),
+            address_type: tree["addressType"].as_str().unwrap_or_default().to_owned(),
+            endpoints: tree["endpoints"].as_array().cloned(),
+            ports: tree["ports"].as_array().cloned(),
+        };
+        WithTree::new(tree, slice)
+    }
+}
+
+impl View for SliceMetadata {
     fn metadata(&self) -> &Metadata {
         &self.metadata
     }
@@ -116,8 +138,11 @@ pub(crate) struct Endpoints {
     pub(crate) subsets: Option<Vec<Value>>,
 }
 
-impl View for Endpoints {
-    fn metadata(&self) -> &Metadata {
-        &self.metadata
+impl Endpoints {
+    pub(crate) fn of(cached: &WithText<Named>) -> WithTree<Endpoints> {
+        let tree = cached.tree();
+        let endpoints =
+            Endpoints { metadata: cached.metadata.clone(), subsets: tree["subsets"].as_array().cloned() };
+        WithTree::new(tree, endpoints)
     }
 }

@@ -22,10 +22,9 @@ pub(crate) struct WithText<T> {
 impl<T> WithText<T> {
     /// The whole object without `managedFields`. An update without this field does not change it.
     pub(crate) fn tree(&self) -> Value {
-        let mut tree: Value = serde_json::from_str(self.text.get()).expect("the text was parsed before");
-        if let Some(metadata) = tree.get_mut("metadata").and_then(Value::as_object_mut) {
-            metadata.remove("managedFields");
-        }
+        let text = self.text.get().as_bytes().to_vec();
+        let mut tree = json_tree::parse_lazily(text.into()).expect("the text was parsed before");
+        api_objects::tree::remove(&mut tree, "metadata.managedFields");
         tree
     }
 }
@@ -41,32 +40,13 @@ impl<T> Deref for WithText<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for WithText<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = Box::<RawValue>::deserialize(deserializer)?;
-        if is_too_deep(text.get()) {
+        // The view skips unknown fields at any depth, but the tree has them.
+        if json_tree::is_deeper_than(text.get().as_bytes(), DEPTH_MAX) {
             return Err(D::Error::custom("recursion limit exceeded"));
         }
-        let view = serde_json::from_str(text.get()).map_err(D::Error::custom)?;
+        let view = runtime::client::decode(text.get()).map_err(D::Error::custom)?;
         Ok(WithText { text, view })
     }
-}
-
-/// Whether [`WithText::tree`] would fail. The view skips unknown fields at any depth.
-fn is_too_deep(text: &str) -> bool {
-    let containers = text.bytes().filter(|byte| matches!(byte, b'{' | b'[')).count();
-    containers > DEPTH_MAX && depth(text) > DEPTH_MAX
-}
-
-fn depth(text: &str) -> usize {
-    let (mut bytes, mut is_quoted, mut depth, mut deepest) = (text.bytes(), false, 0, 0);
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'"' => is_quoted = !is_quoted,
-            b'\\' => drop(bytes.next()),
-            b'{' | b'[' if !is_quoted => (depth, deepest) = (depth + 1, deepest.max(depth + 1)),
-            b'}' | b']' if !is_quoted => depth -= 1,
-            _ => {}
-        }
-    }
-    deepest
 }
 
 impl<T: View> View for WithText<T> {

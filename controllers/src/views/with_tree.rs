@@ -16,6 +16,12 @@ pub(crate) struct WithTree<T> {
     view: T,
 }
 
+impl<T> WithTree<T> {
+    pub(crate) fn new(tree: Value, view: T) -> Self {
+        WithTree { tree, view }
+    }
+}
+
 impl<T> Deref for WithTree<T> {
     type Target = T;
 

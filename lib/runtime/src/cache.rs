@@ -144,7 +144,7 @@ impl<T: Object + DeserializeOwned> Cache<T> {
 impl<T: Object> Cache<T> {
     /// Adds or replaces an object, for a cache that follows no server.
     pub fn insert(&self, object: T) {
-        self.store.put(Arc::new(object));
+        self.store.put(&object.key(), Arc::new(object));
     }
 
     /// Removes an object, for a cache that follows no server.
@@ -283,7 +283,7 @@ impl Store {
                 self.write().unreadable.insert(key, uid);
                 self.advance(position);
             }
-            Update::Put(object) => self.put(object),
+            Update::Put(object) => self.put(&object.key(), object),
             Update::Remove(object) => self.remove(&object.key(), position(object.resource_version())),
             Update::Advance(position) => self.advance(position),
         }
@@ -302,28 +302,27 @@ impl Store {
             self.remove(&key, 0);
         }
         self.write().unreadable.extend(unreadable.clone());
-        while let Some((_, object)) = incoming.pop_first() {
-            self.put(object);
+        while let Some((key, object)) = incoming.pop_first() {
+            self.put(&key, object);
         }
         self.write().unreadable = unreadable;
         self.advance(position);
         self.synced.send_replace(true);
     }
 
-    fn put(&self, object: Arc<dyn Object>) {
-        let (key, groups) = (object.key(), object.groups());
+    fn put(&self, key: &Key, object: Arc<dyn Object>) {
         let old = {
             let mut state = self.write();
             // Before the listeners run, so that a reconcile that they cause finds the position it waits for.
             state.position = state.position.max(position(object.resource_version()));
-            state.unreadable.remove(&key);
-            state.objects.insert(&key, &object, groups)
+            state.unreadable.remove(key);
+            state.objects.insert(key, &object)
         };
         let unchanged = old.as_ref().is_some_and(|old| {
             old.resource_version() == object.resource_version() && old.uid() == object.uid()
         });
         if !unchanged {
-            self.listeners.notify(&key, old.as_ref(), Some(&object));
+            self.listeners.notify(key, old.as_ref(), Some(&object));
         }
     }
 
@@ -351,6 +350,9 @@ impl Store {
     /// Whether an unreadable object has the name of `owner`, or a name that was generated from it.
     pub(crate) fn has_unreadable_of(&self, owner: &Key) -> bool {
         let state = self.read();
+        if state.unreadable.is_empty() {
+            return false;
+        }
         let rests = state.unreadable.range(owner..).map_while(|(key, _)| {
             key.name.strip_prefix(&owner.name).filter(|_| key.namespace == owner.namespace)
         });
@@ -358,11 +360,14 @@ impl Store {
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<Arc<dyn Object>> {
-        self.read().objects.all().get(key).map(Slot::object)
+        self.read().objects.get(key).map(Slot::object)
     }
 
     fn select(&self, selection: Selection<'_>, take: &mut dyn FnMut(Arc<dyn Object>)) {
         let (objects, mut visited) = (&self.read().objects, 0);
+        if objects.all().is_empty() {
+            return;
+        }
         let visit = |slot: &Slot| {
             let object = slot.object();
             visited += 1;

@@ -5,10 +5,13 @@
 //!
 //! Upstream: `k8s.io/client-go/dynamic`, `k8s.io/client-go/metadata`.
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::Request;
+use http::{HeaderValue, Method, Request, Response};
 use json_tree::Value;
-use serde::de::DeserializeOwned;
+use kube::client::Body;
+use kube::core::Status;
+use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Serialize};
 
 use crate::json;
@@ -98,10 +101,6 @@ impl Client {
         Client { inner }
     }
 
-    pub(crate) fn inner(&self) -> &kube::Client {
-        &self.inner
-    }
-
     /// Reads one object.
     pub async fn get<T: DeserializeOwned>(
         &self,
@@ -114,12 +113,12 @@ impl Client {
 
     /// Reads any path, for discovery.
     pub async fn get_path<T: DeserializeOwned>(&self, path: &str) -> Result<T, kube::Error> {
-        decode(&self.text(request("GET", path, None, Vec::new())).await?)
+        decode(text(&self.bytes(request("GET", path.to_owned(), None, Vec::new())).await?)?)
     }
 
     /// Sends a document to a path that is no resource.
     pub fn post_path(&self, path: &str, document: &Value) -> ResponseFuture<'_, ()> {
-        self.done(request("POST", path, None, encode(document)))
+        self.done(request("POST", path.to_owned(), None, encode(document)))
     }
 
     /// Lists a collection.
@@ -130,8 +129,7 @@ impl Client {
         query: &[(&str, &str)],
     ) -> Result<List<T>, kube::Error> {
         let path = with_query(resource.path(namespace, "", ""), query);
-        let text = self.text(request("GET", &path, None, Vec::new())).await?;
-        decode_list(&text)
+        decode_list(text(&self.bytes(request("GET", path, None, Vec::new())).await?)?)
     }
 
     /// Reads the metadata of one object.
@@ -141,7 +139,7 @@ impl Client {
         namespace: &str,
         name: &str,
     ) -> ResponseFuture<'_, PartialObject> {
-        self.metadata(request("GET", &resource.path(namespace, name, ""), Some(METADATA_ONLY), Vec::new()))
+        self.metadata(request("GET", resource.path(namespace, name, ""), Some(METADATA_ONLY), Vec::new()))
     }
 
     /// Lists the metadata of a collection.
@@ -151,8 +149,8 @@ impl Client {
         namespace: &str,
     ) -> ResponseFuture<'_, List<PartialObject>> {
         let path = resource.path(namespace, "", "");
-        let answer = self.text(request("GET", &path, Some(METADATA_ONLY_LIST), Vec::new()));
-        Box::pin(async move { decode_list(&answer.await?) })
+        let answer = self.bytes(request("GET", path, Some(METADATA_ONLY_LIST), Vec::new()));
+        Box::pin(async move { decode_list(text(&answer.await?)?) })
     }
 
     /// Creates an object, or a subresource object such as a binding, and returns the metadata that the server
@@ -164,6 +162,16 @@ impl Client {
         object: &Value,
     ) -> ResponseFuture<'_, PartialObject> {
         self.metadata(write("POST", resource, object_path, object))
+    }
+
+    /// Like [`Client::create`], for a caller that needs no response.
+    pub fn submit(
+        &self,
+        resource: &Resource,
+        object_path: ObjectPath<'_>,
+        object: &Value,
+    ) -> ResponseFuture<'_, ()> {
+        self.done(write("POST", resource, object_path, object))
     }
 
     /// Creates an object or a review and returns it as the server answers it.
@@ -208,7 +216,7 @@ impl Client {
             PatchKind::Merge => "application/merge-patch+json",
             PatchKind::Strategic => "application/strategic-merge-patch+json",
         };
-        self.metadata(patch_request(&resource.path(namespace, name, subresource), content_type, patch))
+        self.metadata(patch_request(resource.path(namespace, name, subresource), content_type, patch))
     }
 
     /// Applies the fields that `manager` wants in an object, and takes them over from other managers.
@@ -221,7 +229,7 @@ impl Client {
     ) -> ResponseFuture<'_, PartialObject> {
         let query = [("fieldManager", manager), ("force", "true")];
         let path = with_query(resource.path(namespace, name, ""), &query);
-        self.metadata(patch_request(&path, "application/apply-patch+yaml", object))
+        self.metadata(patch_request(path, "application/apply-patch+yaml", object))
     }
 
     /// Deletes one object.
@@ -233,7 +241,7 @@ impl Client {
         options: &DeleteOptions,
     ) -> ResponseFuture<'_, ()> {
         let path = resource.path(namespace, name, "");
-        self.done(request("DELETE", &path, None, encode(&typed(options))))
+        self.done(request("DELETE", path, None, encode(&typed(options))))
     }
 
     /// Deletes every object of a collection.
@@ -244,28 +252,54 @@ impl Client {
         options: &DeleteOptions,
     ) -> ResponseFuture<'_, ()> {
         let path = resource.path(namespace, "", "");
-        self.done(request("DELETE", &path, None, encode(&typed(options))))
+        self.done(request("DELETE", path, None, encode(&typed(options))))
     }
 
     fn done(&self, request: Request<Vec<u8>>) -> ResponseFuture<'_, ()> {
-        let answer = self.text(request);
+        let answer = self.bytes(request);
         Box::pin(async move { answer.await.map(drop) })
     }
 
+    /// What follows the metadata in the response is not read.
     fn metadata(&self, request: Request<Vec<u8>>) -> ResponseFuture<'_, PartialObject> {
-        let answer = self.text(request);
-        Box::pin(async move { decode(&answer.await?) })
+        let answer = self.bytes(request);
+        Box::pin(async move {
+            let answer = answer.await?;
+            let whole = text(&answer)?;
+            match json::from_field(whole, &["metadata"]).map(json::first) {
+                Some(Ok((metadata, _))) => Ok(PartialObject { metadata }),
+                _ => decode(whole),
+            }
+        })
     }
 
     fn tree(&self, request: Request<Vec<u8>>) -> ResponseFuture<'_, Value> {
-        let answer = self.text(request);
-        Box::pin(async move { decode(&answer.await?) })
+        let answer = self.bytes(request);
+        Box::pin(async move { decode(text(&answer.await?)?) })
     }
 
-    /// Sends a request and returns the body of the answer. Every request except a watch comes through here.
-    pub(crate) fn text(&self, request: Request<Vec<u8>>) -> ResponseFuture<'_, String> {
-        Box::pin(self.inner.request_text(request))
+    /// Sends a request and returns the body of the answer.
+    fn bytes(&self, request: Request<Vec<u8>>) -> ResponseFuture<'_, Bytes> {
+        Box::pin(async move { self.send(request).await?.into_body().collect_bytes().await })
     }
+
+    /// Sends a request, and returns the response unless it reports a failure. Every request comes through here.
+    pub(crate) async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Body>, kube::Error> {
+        let response = self.inner.send(request.map(Body::from)).await?;
+        let code = response.status();
+        if !code.is_client_error() && !code.is_server_error() {
+            return Ok(response);
+        }
+        let body = response.into_body().collect_bytes().await?;
+        let text = String::from_utf8_lossy(&body);
+        // A proxy, and a server for a path that it does not have, respond with plain text.
+        let plain = |_| Status::failure(text.trim(), "Failed to parse error data").with_code(code.as_u16());
+        Err(kube::Error::Api(serde_json::from_str(&text).unwrap_or_else(plain).boxed()))
+    }
+}
+
+pub(crate) fn text(bytes: &[u8]) -> Result<&str, kube::Error> {
+    str::from_utf8(bytes).map_err(|error| kube::Error::SerdeError(serde_json::Error::custom(error)))
 }
 
 /// Namespace, name and subresource of an object. Parts that do not apply are empty.
@@ -298,15 +332,21 @@ pub(crate) fn with_query(mut path: String, query: &[(&str, &str)]) -> String {
     path
 }
 
-pub(crate) fn request(method: &str, path: &str, accept: Option<&str>, body: Vec<u8>) -> Request<Vec<u8>> {
-    let mut builder = Request::builder()
-        .method(method)
-        .uri(path)
-        .header(http::header::ACCEPT, accept.unwrap_or("application/json"));
-    if !body.is_empty() {
-        builder = builder.header(http::header::CONTENT_TYPE, "application/json");
+pub(crate) fn request(
+    method: &str,
+    path: String,
+    accept: Option<&'static str>,
+    body: Vec<u8>,
+) -> Request<Vec<u8>> {
+    const JSON: HeaderValue = HeaderValue::from_static("application/json");
+    let mut request = Request::new(body);
+    *request.method_mut() = Method::from_bytes(method.as_bytes()).expect("a method");
+    *request.uri_mut() = path.try_into().expect("an escaped path is well-formed");
+    request.headers_mut().insert(http::header::ACCEPT, accept.map_or(JSON, HeaderValue::from_static));
+    if !request.body().is_empty() {
+        request.headers_mut().insert(http::header::CONTENT_TYPE, JSON);
     }
-    builder.body(body).expect("method, escaped path and headers are well-formed")
+    request
 }
 
 fn write(
@@ -315,12 +355,12 @@ fn write(
     (namespace, name, subresource): ObjectPath<'_>,
     object: &Value,
 ) -> Request<Vec<u8>> {
-    request(method, &resource.path(namespace, name, subresource), None, encode(object))
+    request(method, resource.path(namespace, name, subresource), None, encode(object))
 }
 
-fn patch_request(path: &str, content_type: &'static str, patch: &Value) -> Request<Vec<u8>> {
+fn patch_request(path: String, content_type: &'static str, patch: &Value) -> Request<Vec<u8>> {
     let mut request = request("PATCH", path, None, encode(patch));
-    let value = http::HeaderValue::from_static(content_type);
+    let value = HeaderValue::from_static(content_type);
     request.headers_mut().insert(http::header::CONTENT_TYPE, value);
     request
 }

@@ -7,6 +7,8 @@ use std::collections::HashMap;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use tokio::sync::Semaphore;
+
 use crate::json;
 use crate::object::{Decode, Object};
 
@@ -14,8 +16,18 @@ use crate::object::{Decode, Object};
 #[derive(Debug, Clone, Default)]
 pub struct Decoded<T>(pub(crate) Arc<Versions>, PhantomData<fn() -> T>);
 
-#[derive(Debug, Default)]
-pub(crate) struct Versions(Mutex<Table>);
+#[derive(Debug)]
+pub(crate) struct Versions {
+    table: Mutex<Table>,
+    /// Caches list in turn. At the same time, one would block its thread at each object that the other one decodes.
+    pub(crate) listing: Semaphore,
+}
+
+impl Default for Versions {
+    fn default() -> Self {
+        Self { table: Mutex::default(), listing: Semaphore::new(1) }
+    }
+}
 
 #[derive(Debug, Default)]
 struct Table {
@@ -50,7 +62,7 @@ impl Versions {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -361,7 +361,7 @@ impl Source {
 
     async fn create(&self, note: &PendingEvent, name: &str, count: i64) -> Result<(), kube::Error> {
         let path = (event_namespace(note), "", "");
-        self.client.create(self.resource(), path, &self.tree(note, name, count)).await.map(drop)
+        self.client.submit(self.resource(), path, &self.tree(note, name, count)).await
     }
 
     fn resource(&self) -> &'static Resource {

@@ -7,21 +7,22 @@
 //! Upstream: `k8s.io/client-go/tools/cache`.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::io::Lines;
+use futures::StreamExt;
 use futures::stream::BoxStream;
-use futures::{AsyncBufRead, AsyncBufReadExt, StreamExt};
+use http::HeaderValue;
+use kube::client::Body;
 use kube::core::Status;
 use serde::Deserialize;
 use serde::de::Error as _;
 use tokio::time::Instant;
 
-use crate::client::{Client, METADATA_ONLY, METADATA_ONLY_LIST, PartialObject, request, with_query};
+use crate::client::{Client, METADATA_ONLY, METADATA_ONLY_LIST, PartialObject, request, text, with_query};
 use crate::decoded::Versions;
 use crate::items::Items;
+use crate::lines::{Lines, next_piece};
 use crate::metadata::{Key, position};
 use crate::object::{Decode, Object};
 use crate::resource::Resource;
@@ -42,6 +43,7 @@ pub struct Source {
     fields: String,
     labels: String,
     metadata_only: bool,
+    needs_managed_fields: bool,
     pub(crate) versions: Option<Arc<Versions>>,
 }
 
@@ -54,6 +56,7 @@ impl Source {
             fields: String::new(),
             labels: String::new(),
             metadata_only: false,
+            needs_managed_fields: false,
             versions: None,
         }
     }
@@ -76,6 +79,20 @@ impl Source {
     /// Only the objects that match a label selector, such as `app=web`.
     pub fn labels(self, selector: &str) -> Source {
         Source { labels: selector.to_owned(), ..self }
+    }
+
+    /// Keeps `metadata.managedFields`, which a server in this process otherwise leaves out.
+    pub fn with_managed_fields(self) -> Source {
+        Source { needs_managed_fields: true, ..self }
+    }
+
+    fn request(&self, query: &[(&str, &str)], metadata: &'static str) -> http::Request<Vec<u8>> {
+        let mut request =
+            request("GET", self.path(query), self.metadata_only.then_some(metadata), Vec::new());
+        if !self.needs_managed_fields {
+            request.headers_mut().insert(api_objects::lean::HEADER, HeaderValue::from_static("true"));
+        }
+        request
     }
 
     pub(crate) fn path(&self, query: &[(&str, &str)]) -> String {
@@ -106,15 +123,9 @@ pub(crate) enum Update {
 /// Follows a collection for as long as the stream is polled. No change is lost when the caller stops waiting
 /// in between.
 pub(crate) fn follow(client: Client, source: Source, decode: Decode) -> BoxStream<'static, Update> {
-    let follower = Follower {
-        client,
-        source,
-        decode,
-        from: None,
-        watch: None,
-        reported: Unreadable::new(),
-        pause: BACKOFF_MIN,
-    };
+    let decoder = Decoder { source, decode, reported: Unreadable::new() };
+    // Boxed, because the stream moves it in each step.
+    let follower = Box::new(Follower { client, decoder, from: None, watch: None, pause: BACKOFF_MIN });
     futures::stream::unfold(follower, |mut follower| async move {
         let update = follower.next().await;
         Some((update, follower))
@@ -124,20 +135,31 @@ pub(crate) fn follow(client: Client, source: Source, decode: Decode) -> BoxStrea
 
 struct Follower {
     client: Client,
-    source: Source,
-    decode: Decode,
+    decoder: Decoder,
     /// Resource version up to which changes were passed on. `None` if a list is needed.
     from: Option<String>,
     watch: Option<Watch>,
-    /// The objects that were logged as unreadable and have not been readable since.
-    reported: Unreadable,
     /// Pause after the next failure.
     pause: Duration,
 }
 
 struct Watch {
-    lines: Lines<Pin<Box<dyn AsyncBufRead + Send>>>,
+    lines: Lines,
     begin: Instant,
+}
+
+struct Decoder {
+    source: Source,
+    decode: Decode,
+    /// The objects that were logged as unreadable and have not been readable since.
+    reported: Unreadable,
+}
+
+/// The objects of a list.
+#[derive(Default)]
+struct Listed {
+    objects: Vec<Arc<dyn Object>>,
+    unreadable: Unreadable,
 }
 
 /// The fields that can be read in any object.
@@ -168,7 +190,7 @@ impl Follower {
                 Ok(None) => {}
                 Err(error) => {
                     let what = failure::message(&error);
-                    tracing::debug!(resource = %self.source.resource.plural, error = %what, "watch failed, retrying");
+                    tracing::debug!(resource = %self.decoder.source.resource.plural, error = %what, "watch failed, retrying");
                     self.watch = None;
                     if failure::is_expired(&error) {
                         self.from = None;
@@ -179,18 +201,27 @@ impl Follower {
         }
     }
 
+    /// The futures of requests are boxed, so that the one for each event is small.
     async fn step(&mut self) -> Result<Option<Update>, kube::Error> {
-        let Some(from) = &self.from else { return self.list().await.map(Some) };
+        let Some(from) = &mut self.from else { return Box::pin(self.list()).await.map(Some) };
         let Some(watch) = &mut self.watch else {
             let from = from.clone();
-            self.watch = Some(self.open(&from).await?);
+            self.watch = Some(Box::pin(self.open(&from)).await?);
             return Ok(None);
         };
+        // A watch of the server in this process does not wait while there are changes.
+        tokio::task::coop::consume_budget().await;
         match watch.lines.next().await {
-            Some(Ok(line)) => self.read(&line),
+            Ok(Some(line)) => {
+                let update = self.decoder.event(text(line)?, from)?;
+                if update.is_none() {
+                    (self.from, self.watch) = (None, None);
+                }
+                Ok(update)
+            }
             // The watch has ended or the connection broke. The next watch resumes after the last complete
             // line.
-            Some(Err(_)) | None => {
+            Ok(None) | Err(_) => {
                 let begin = watch.begin;
                 self.watch = None;
                 if begin.elapsed() < BACKOFF_MIN {
@@ -210,55 +241,87 @@ impl Follower {
     }
 
     async fn list(&mut self) -> Result<Update, kube::Error> {
-        let accept = self.source.metadata_only.then_some(METADATA_ONLY_LIST);
-        let (client, request) =
-            (self.client.clone(), request("GET", &self.source.path(&[]), accept, Vec::new()));
-        let mut body = Box::pin(client.inner().request_stream(request).await?);
-        let (mut list, mut objects, mut unreadable) = (Items::default(), Vec::new(), Unreadable::new());
-        while let chunk @ [_, ..] = body.fill_buf().await.map_err(kube::Error::ReadEvents)? {
-            let (length, item) = list.read(chunk).map_err(kube::Error::SerdeError)?;
-            body.consume_unpin(length);
-            let Some(text) = item else { continue };
-            match self.decode(text) {
-                Ok(object) => objects.push(object),
-                Err(error) => {
-                    let (Identity { namespace, name, uid, .. }, _) =
-                        self.report(text, &error).map_err(kube::Error::SerdeError)?;
-                    unreadable.insert(Key::new(namespace, name), uid);
-                }
-            }
-            // A list from the server in this process never waits, and would keep the thread from the leases of nodes.
-            tokio::task::coop::consume_budget().await;
-        }
-        let from = list.finish().map_err(kube::Error::SerdeError)?.resource_version;
+        let versions = self.decoder.source.versions.clone();
+        let _turn = match &versions {
+            Some(versions) => versions.listing.acquire().await.ok(),
+            None => None,
+        };
+        let response = self.client.send(self.decoder.source.request(&[], METADATA_ONLY_LIST)).await?;
+        let mut listed = Listed::default();
+        let from = if response.headers().contains_key(api_objects::lean::HEADER) {
+            self.decoder.list_of_lines(response.into_body(), &mut listed).await?
+        } else {
+            self.decoder.list(response.into_body(), &mut listed).await?
+        };
         let at = position(&from);
         self.from = Some(from);
         self.pause = BACKOFF_MIN;
-        self.reported.clone_from(&unreadable);
-        Ok(Update::Replace(objects, unreadable, at))
+        self.decoder.reported.clone_from(&listed.unreadable);
+        Ok(Update::Replace(listed.objects, listed.unreadable, at))
     }
 
     async fn open(&mut self, from: &str) -> Result<Watch, kube::Error> {
         let begin = Instant::now();
-        let path = self.source.path(&[
+        let query = [
             ("watch", "true"),
             ("allowWatchBookmarks", "true"),
             ("timeoutSeconds", WATCH_SECONDS),
             ("resourceVersion", from),
-        ]);
-        let accept = self.source.metadata_only.then_some(METADATA_ONLY);
-        let mut request = request("GET", &path, accept, Vec::new());
+        ];
+        let mut request = self.decoder.source.request(&query, METADATA_ONLY);
         // Some servers compress each event as a gzip member of its own, and most clients read only the first
         // member.
-        let identity = http::HeaderValue::from_static("identity");
-        request.headers_mut().insert(http::header::ACCEPT_ENCODING, identity);
-        let body: Pin<Box<dyn AsyncBufRead + Send>> =
-            Box::pin(self.client.inner().request_stream(request).await?);
-        Ok(Watch { lines: body.lines(), begin })
+        request.headers_mut().insert(http::header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        Ok(Watch { lines: Lines::new(self.client.send(request).await?.into_body()), begin })
+    }
+}
+
+impl Decoder {
+    /// Reads a list, and returns its resource version.
+    async fn list(&mut self, mut body: Body, listed: &mut Listed) -> Result<String, kube::Error> {
+        let mut items = Items::default();
+        while let Some(piece) = next_piece(&mut body).await? {
+            let mut rest = &piece[..];
+            while !rest.is_empty() {
+                let (length, item) = items.read(rest).map_err(kube::Error::SerdeError)?;
+                rest = &rest[length..];
+                if let Some(item) = item {
+                    self.item(item, listed).await?;
+                }
+            }
+        }
+        Ok(items.finish().map_err(kube::Error::SerdeError)?.resource_version)
     }
 
-    /// Reads one line of the watch. An event of type `ERROR` becomes an error.
-    fn read(&mut self, line: &str) -> Result<Option<Update>, kube::Error> {
+    /// Like [`Decoder::list`], for the [lean form](api_objects::lean).
+    async fn list_of_lines(&mut self, body: Body, listed: &mut Listed) -> Result<String, kube::Error> {
+        let (mut lines, mut envelope) = (Lines::new(body), String::new());
+        while let Some(line) = lines.next().await? {
+            match text(line)? {
+                item if item.starts_with('{') && !envelope.is_empty() => self.item(item, listed).await?,
+                other => envelope.push_str(other),
+            }
+        }
+        let misplaced = &mut |_: &str| Err(serde_json::Error::custom("an item does not begin a line"));
+        Ok(json::list(&envelope, misplaced).map_err(kube::Error::SerdeError)?.resource_version)
+    }
+
+    async fn item(&mut self, text: &str, listed: &mut Listed) -> Result<(), kube::Error> {
+        match self.decode(text) {
+            Ok(object) => listed.objects.push(object),
+            Err(error) => {
+                let Identity { namespace, name, uid, .. } = self.report(text, &error)?;
+                listed.unreadable.insert(Key::new(namespace, name), uid);
+            }
+        }
+        // A list from the server in this process never waits, and would keep the thread from the leases of nodes.
+        tokio::task::coop::consume_budget().await;
+        Ok(())
+    }
+
+    /// Reads one line of a watch, and advances `from`. An event of type `ERROR` becomes an error. Returns `None` if a new list is
+    /// needed.
+    fn event(&mut self, line: &str, from: &mut String) -> Result<Option<Update>, kube::Error> {
         let event = json::event(line).map_err(kube::Error::SerdeError)?;
         let update = match &*event.kind {
             "ERROR" => {
@@ -268,21 +331,29 @@ impl Follower {
             "BOOKMARK" => {
                 let (bookmark, _) =
                     json::object::<PartialObject>(event.object).map_err(kube::Error::SerdeError)?;
-                let at = bookmark.metadata.position();
-                self.from = Some(bookmark.metadata.resource_version);
-                Update::Advance(at)
+                *from = bookmark.metadata.resource_version;
+                Update::Advance(position(from))
             }
-            kind => {
-                let object = match self.decode(event.object) {
-                    Ok(object) => object,
-                    Err(error) => return self.pass_over(kind, event.object, &error),
-                };
-                self.from = Some(object.resource_version().to_owned());
-                if !self.reported.is_empty() {
-                    self.reported.remove(&object.key());
+            kind => match self.decode(event.object) {
+                Ok(object) => {
+                    object.resource_version().clone_into(from);
+                    if !self.reported.is_empty() {
+                        self.reported.remove(&object.key());
+                    }
+                    if kind == "DELETED" { Update::Remove(object) } else { Update::Put(object) }
                 }
-                if kind == "DELETED" { Update::Remove(object) } else { Update::Put(object) }
-            }
+                // One object must not stop the whole collection.
+                Err(error) => {
+                    let Identity { namespace, name, uid, resource_version } =
+                        self.report(event.object, &error)?;
+                    if kind == "DELETED" {
+                        // An earlier state may have been passed on. A new list shows that the object is gone.
+                        return Ok(None);
+                    }
+                    *from = resource_version;
+                    Update::Unreadable(Key::new(namespace, name), uid, position(from))
+                }
+            },
         };
         Ok(Some(update))
     }
@@ -297,36 +368,12 @@ impl Follower {
         decoded.unwrap_or_else(|| Err(serde_json::Error::custom("the decoder panicked")))
     }
 
-    /// Continues after an event whose object cannot be decoded. Otherwise one object would stop the whole collection.
-    fn pass_over(
-        &mut self,
-        kind: &str,
-        text: &str,
-        error: &serde_json::Error,
-    ) -> Result<Option<Update>, kube::Error> {
-        let (Identity { namespace, name, uid, resource_version }, _) =
-            self.report(text, error).map_err(kube::Error::SerdeError)?;
-        if kind == "DELETED" {
-            // An earlier state may have been passed on. A new list shows that the object is gone.
-            self.from = None;
-            self.watch = None;
-            return Ok(None);
-        }
-        let at = position(&resource_version);
-        self.from = Some(resource_version);
-        Ok(Some(Update::Unreadable(Key::new(namespace, name), uid, at)))
-    }
-
-    /// Logs an object that cannot be decoded, unless it was logged before. Returns its identity and length.
+    /// Logs an object that cannot be decoded, unless it was logged before. Returns its identity.
     ///
     /// # Errors
     /// The text does not start with a complete object, for example because the connection broke.
-    fn report(
-        &mut self,
-        text: &str,
-        error: &serde_json::Error,
-    ) -> Result<(Identity, usize), serde_json::Error> {
-        let (Identified { metadata }, length) = json::object(text)?;
+    fn report(&mut self, text: &str, error: &serde_json::Error) -> Result<Identity, kube::Error> {
+        let (Identified { metadata }, _) = json::object(text).map_err(kube::Error::SerdeError)?;
         let (resource, object) =
             (&self.source.resource.plural, Key::new(&metadata.namespace, &metadata.name));
         if self.reported.insert(object.clone(), metadata.uid.clone()).as_ref() != Some(&metadata.uid) {
@@ -339,6 +386,6 @@ impl Follower {
             resource_version: metadata.resource_version.clone(),
             error: error.to_string(),
         });
-        Ok((metadata, length))
+        Ok(metadata)
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! With generic envelopes (`List<T>`, `WatchEvent<T>`) the compiler repeats the whole parser for each `T`.
 
+mod reader;
+
 use std::borrow::Cow;
 
 use json_tree::Value;
@@ -10,6 +12,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::Error;
 
+use self::reader::Reader;
 use crate::metadata::ListMetadata;
 
 /// The zero value of a time in the API.
@@ -20,10 +23,10 @@ const NO_TIME: &str = "0001-01-01T00:00:00Z";
 /// # Errors
 /// `text` does not start with such a value.
 pub(crate) fn first<'a, T: Deserialize<'a>>(text: &'a str) -> Result<(T, usize), Error> {
-    let mut values = serde_json::Deserializer::from_str(text).into_iter::<T>();
-    match values.next() {
-        Some(value) => Ok((value?, values.byte_offset())),
-        None => Err(Error::custom("unexpected end of text")),
+    let mut reader = Reader::new(text);
+    match T::deserialize(&mut reader) {
+        Ok(value) => Ok((value, reader.offset())),
+        Err(error) => Err(reader.locate(error)),
     }
 }
 
@@ -56,26 +59,26 @@ pub(crate) fn position(text: &str) -> Option<u64> {
 
 /// A string in the metadata of an object. What follows it is not read.
 pub(crate) fn metadata_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    in_metadata(text, name)?.value().ok()
+    <&str>::deserialize(&mut Reader::new(from_field(text, &["metadata", name])?)).ok()
 }
 
-fn in_metadata<'a>(text: &'a str, name: &str) -> Option<Cursor<'a>> {
-    let mut rest = Cursor(text);
-    for wanted in ["metadata", name] {
-        rest.expect('{').ok()?;
-        while rest.field().ok()?? != wanted {
-            rest.value::<IgnoredAny>().ok()?;
+/// The text from the value of a nested field on.
+pub(crate) fn from_field<'a>(text: &'a str, path: &[&str]) -> Option<&'a str> {
+    let mut reader = Reader::new(text);
+    for wanted in path {
+        reader.open(b'{', &"a map").ok()?;
+        while reader.name().ok()?? != *wanted {
+            reader.skip().ok()?;
         }
     }
-    Some(rest)
+    Some(&text[reader.offset()..])
 }
 
 /// Replaces their value by `null`. `None` if the object has none.
 fn without_managed_fields(text: &str) -> Option<String> {
-    let mut rest = in_metadata(text, "managedFields")?;
-    let before = &text[..text.len() - rest.0.len()];
-    rest.value::<IgnoredAny>().ok()?;
-    Some(format!("{before}null{}", rest.0))
+    let rest = from_field(text, &["metadata", "managedFields"])?;
+    let (_, length) = first::<IgnoredAny>(rest).ok()?;
+    Some(format!("{}null{}", &text[..text.len() - rest.len()], &rest[length..]))
 }
 
 fn remove_nulls(value: &mut Value) {
@@ -103,13 +106,13 @@ pub(crate) fn list(
     read_item: &mut dyn FnMut(&str) -> Result<usize, Error>,
 ) -> Result<ListMetadata, Error> {
     let mut metadata = ListMetadata::default();
-    let mut rest = Cursor(text);
-    rest.expect('{')?;
-    while let Some(name) = rest.field()? {
+    let mut reader = Reader::new(text);
+    reader.open(b'{', &"a list of objects")?;
+    while let Some(name) = reader.name()? {
         match &*name {
-            "metadata" => metadata = rest.value()?,
-            "items" => rest.items(read_item)?,
-            _ => drop(rest.value::<IgnoredAny>()?),
+            "metadata" => metadata = ListMetadata::deserialize(&mut reader)?,
+            "items" => reader.items(read_item)?,
+            _ => drop(reader.skip()?),
         }
     }
     Ok(metadata)
@@ -130,75 +133,24 @@ pub(crate) struct Event<'a> {
 /// `line` is not an event.
 pub(crate) fn event(line: &str) -> Result<Event<'_>, Error> {
     let (mut kind, mut object) = (None, None);
-    let mut rest = Cursor(line);
-    rest.expect('{')?;
-    while let Some(name) = rest.field()? {
+    let mut reader = Reader::new(line);
+    reader.open(b'{', &"an event")?;
+    while let Some(name) = reader.name()? {
         if name == "type" {
-            kind = Some(rest.value::<Text<'_>>()?.0);
+            kind = Some(reader.string(&"the type of an event")?);
             continue;
         }
         if name == "object" {
-            object = Some(rest.0);
+            object = Some(&line[reader.offset()..]);
             if kind.is_some() {
                 break;
             }
         }
-        rest.value::<IgnoredAny>()?;
+        reader.skip()?;
     }
     match (kind, object) {
         (Some(kind), Some(object)) => Ok(Event { kind, object }),
         _ => Err(Error::custom("a watch event needs the fields `type` and `object`")),
-    }
-}
-
-/// A string that is copied only if it has escapes.
-#[derive(Deserialize)]
-struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
-
-/// The part of a document that has not been read yet.
-struct Cursor<'a>(&'a str);
-
-impl<'a> Cursor<'a> {
-    fn value<T: Deserialize<'a>>(&mut self) -> Result<T, Error> {
-        let (value, length) = first(self.0)?;
-        self.0 = &self.0[length..];
-        Ok(value)
-    }
-
-    /// Moves past a punctuation mark if it comes next.
-    fn skip(&mut self, mark: char) -> bool {
-        let text = self.0.trim_ascii_start();
-        let rest = text.strip_prefix(mark);
-        self.0 = rest.unwrap_or(text);
-        rest.is_some()
-    }
-
-    fn expect(&mut self, mark: char) -> Result<(), Error> {
-        if self.skip(mark) { Ok(()) } else { Err(Error::custom(format_args!("expected `{mark}`"))) }
-    }
-
-    /// Returns the name of an object's next field and moves to its value.
-    fn field(&mut self) -> Result<Option<Cow<'a, str>>, Error> {
-        if self.skip('}') {
-            return Ok(None);
-        }
-        self.skip(',');
-        let Text(name) = self.value()?;
-        self.expect(':')?;
-        Ok(Some(name))
-    }
-
-    /// Reads an array. Go writes some empty lists as `null`.
-    fn items(&mut self, read_item: &mut dyn FnMut(&str) -> Result<usize, Error>) -> Result<(), Error> {
-        if !self.skip('[') {
-            return self.value::<()>();
-        }
-        while !self.skip(']') {
-            self.skip(',');
-            let length = read_item(self.0)?;
-            self.0 = &self.0[length..];
-        }
-        Ok(())
     }
 }
 

@@ -94,9 +94,10 @@ impl Queue {
 
     /// Makes a key due now.
     pub fn add(&self, key: Key) {
-        let is_new = self.lock().make_due(key, Instant::now());
-        self.shared.adds.fetch_add(u64::from(is_new), Ordering::Relaxed);
-        self.shared.changed.notify_one();
+        if self.lock().make_due(key, Instant::now()) {
+            self.shared.adds.fetch_add(1, Ordering::Relaxed);
+            self.shared.changed.notify_one();
+        }
     }
 
     /// Makes a key due after a time, unless it is due earlier already.

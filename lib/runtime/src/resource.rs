@@ -62,18 +62,19 @@ impl Resource {
         if self.group.is_empty() {
             self.version.to_string()
         } else {
-            format!("{}/{}", self.group, self.version)
+            [&self.group, "/", &self.version].concat()
         }
     }
 
     /// Path of the collection (empty `name`), an object, or a subresource of it.
     /// An empty namespace on a namespaced resource means all namespaces.
     pub fn path(&self, namespace: &str, name: &str, subresource: &str) -> String {
-        let mut path = if self.group.is_empty() {
-            format!("/api/{}", self.version)
+        let mut path = String::with_capacity(128);
+        if self.group.is_empty() {
+            path.extend(["/api/", &self.version]);
         } else {
-            format!("/apis/{}/{}", self.group, self.version)
-        };
+            path.extend(["/apis/", &self.group, "/", &self.version]);
+        }
         if self.namespaced && !namespace.is_empty() {
             path.push_str("/namespaces/");
             push_segment(&mut path, namespace);

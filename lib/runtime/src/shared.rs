@@ -1,7 +1,8 @@
 //! Parts of views that many objects have in common, such as the labels and containers of the pods of one template.
 
 use std::any::{Any, TypeId};
-use std::hash::{BuildHasher as _, Hash};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, Hash, Hasher};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -12,62 +13,94 @@ const PLACES: usize = 8192;
 
 static RECENT: [Mutex<Option<Weak<dyn Any + Send + Sync>>>; PLACES] = [const { Mutex::new(None) }; PLACES];
 
-/// A value that is decoded into the memory of an equal one, if that is still in use. A change copies it first.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Shared<T>(Arc<T>);
+/// A value that can be [`Shared`].
+pub trait Part: Hash + PartialEq + Send + Sync + 'static {
+    /// The value of a missing field. Most parts of most objects are missing, and then cost nothing.
+    fn empty() -> &'static Self;
+}
 
-impl<T: Hash + PartialEq + Send + Sync + 'static> From<T> for Shared<T> {
+/// A value that is decoded into the memory of an equal one, if that is still in use. A change copies it first.
+#[derive(Debug, Clone)]
+pub struct Shared<T>(Option<Arc<T>>);
+
+impl<T: Hash + PartialEq + Send + Sync + 'static> Part for Vec<T> {
+    fn empty() -> &'static Self {
+        const { &Vec::new() }
+    }
+}
+
+impl Part for BTreeMap<String, String> {
+    fn empty() -> &'static Self {
+        const { &BTreeMap::new() }
+    }
+}
+
+impl<T: Part> From<T> for Shared<T> {
     fn from(value: T) -> Self {
         let hash = foldhash::fast::FixedState::default().hash_one((TypeId::of::<T>(), &value));
         let mut place = RECENT[hash as usize % PLACES].lock().unwrap_or_else(PoisonError::into_inner);
         let known = place.as_ref().and_then(Weak::upgrade).and_then(|known| known.downcast::<T>().ok());
-        Self(known.filter(|known| **known == value).unwrap_or_else(|| {
+        Self(Some(known.filter(|known| **known == value).unwrap_or_else(|| {
             let new = Arc::new(value);
             *place = Some(Arc::<T>::downgrade(&new));
             new
-        }))
+        })))
     }
 }
 
-impl<T: Default + Hash + PartialEq + Send + Sync + 'static> Default for Shared<T> {
+impl<T> Default for Shared<T> {
     fn default() -> Self {
-        T::default().into()
+        Self(None)
     }
 }
 
-impl<'de, T: Deserialize<'de> + Hash + PartialEq + Send + Sync + 'static> Deserialize<'de> for Shared<T> {
+impl<'de, T: Deserialize<'de> + Part> Deserialize<'de> for Shared<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         T::deserialize(deserializer).map(Self::from)
     }
 }
 
-impl<T: Serialize> Serialize for Shared<T> {
+impl<T: Serialize + Part> Serialize for Shared<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         T::serialize(self, serializer)
     }
 }
 
-impl<T> Deref for Shared<T> {
+impl<T: Part> Deref for Shared<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        &self.0
+        self.0.as_deref().unwrap_or_else(|| T::empty())
     }
 }
 
-impl<T: Clone> DerefMut for Shared<T> {
+impl<T: Clone + Part> DerefMut for Shared<T> {
     fn deref_mut(&mut self) -> &mut T {
-        Arc::make_mut(&mut self.0)
+        Arc::make_mut(self.0.get_or_insert_with(|| Arc::new(T::empty().clone())))
     }
 }
 
-impl<T: PartialEq> PartialEq<T> for Shared<T> {
+impl<T: Part> PartialEq for Shared<T> {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq::<T>(&**self, &**other) || **self == **other
+    }
+}
+
+impl<T: Part + Eq> Eq for Shared<T> {}
+
+impl<T: Part> Hash for Shared<T> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        T::hash(self, state);
+    }
+}
+
+impl<T: Part> PartialEq<T> for Shared<T> {
     fn eq(&self, other: &T) -> bool {
         **self == *other
     }
 }
 
-impl<'a, T> IntoIterator for &'a Shared<Vec<T>> {
+impl<'a, T: Hash + PartialEq + Send + Sync + 'static> IntoIterator for &'a Shared<Vec<T>> {
     type Item = &'a T;
     type IntoIter = std::slice::Iter<'a, T>;
 
@@ -83,7 +116,8 @@ fn equal_values_are_kept_once_and_only_while_they_are_used() {
     assert!(pairs.iter().enumerate().all(|(number, pair)| pair.iter().all(|one| **one == [number])));
     // Another test may use the same place between the two.
     let [mut one, other] =
-        pairs.into_iter().rfind(|[one, other]| Arc::ptr_eq(&one.0, &other.0)).expect("a shared value");
+        pairs.into_iter().rfind(|[one, other]| std::ptr::eq(&**one, &**other)).expect("a shared value");
     one.clear();
-    assert_eq!((one.len(), other.len(), Arc::strong_count(&other.0)), (0, 1, 1));
+    assert_eq!((one.len(), other.len(), other.0.as_ref().map(Arc::strong_count)), (0, 1, Some(1)));
+    assert!(one == Shared::default() && other != Shared::default());
 }

@@ -41,6 +41,16 @@ proptest! {
             snapshot.unplace(&pod.metadata.uid);
             let shared = result_with(&mut memo, &profile, &pod, &snapshot);
             prop_assert_eq!(&shared, &result(&pod, &snapshot));
+            // The numbers of the domains outlive the classes.
+            let nodes = Vec::from_iter(snapshot.nodes().skip(number));
+            let incoming = &memo.class(&pod, &profile, &snapshot).incoming;
+            for spread in [true, false].into_iter().flat_map(|hard| super::super::spread::Spread::all(incoming, &snapshot, hard)) {
+                let found = Vec::from_iter(nodes.iter().map(|(node, _)| spread.domain(node)).zip(spread.counts_near(&snapshot, &nodes)));
+                for (domain, (number, count)) in &found {
+                    prop_assert_eq!((*count, *number == 0), (domain.map_or(0, |one| spread.count(one)), domain.is_none()));
+                    prop_assert!(found.iter().all(|(other, (its, _))| (other == domain) == (its == number)));
+                }
+            }
             match action {
                 0 => snapshot.remove_node(name),
                 1 => snapshot.put_node(node(name, json!({ "metadata": { "labels": { "zone": "a" } } }))),

@@ -42,7 +42,7 @@ pub(super) fn start(starter: &mut Starter<'_>, nodes: &Cache<Node>) {
             pods.iter().for_each(|pod| due.add(pod.metadata.key()));
         }
     });
-    starter.follow(&pods, Source::all(&resources::PODS).fields("spec.nodeName!="));
+    starter.follow(&pods, Source::all(&resources::PODS).fields("spec.nodeName!=").with_managed_fields());
     let ready = vec![nodes.synced(), pods.synced()];
     let runner =
         Runner { client: starter.reader.clone(), nodes: nodes.clone(), pods, addresses: Mutex::default() };

@@ -1,7 +1,9 @@
 //! The rules for the node of a pod.
 
+use std::sync::LazyLock;
+
 use api_objects::node_affinity::{NAME_FIELD, NodeAffinity};
-use runtime::LabelSelector;
+use runtime::{LabelSelector, Part};
 use serde::Deserialize;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
@@ -10,6 +12,13 @@ pub(crate) struct Affinity {
     pub(crate) node_affinity: NodeAffinity,
     pub(crate) pod_affinity: PodAffinity,
     pub(crate) pod_anti_affinity: PodAffinity,
+}
+
+impl Part for Affinity {
+    fn empty() -> &'static Self {
+        static EMPTY: LazyLock<Affinity> = LazyLock::new(Affinity::default);
+        &EMPTY
+    }
 }
 
 impl Affinity {

@@ -6,8 +6,8 @@
 #![expect(clippy::mutable_key_type, reason = "slots are ordered by their keys, which never change")]
 
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::BuildHasher as _;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::hash::{BuildHasher as _, Hash, Hasher};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use api_objects::selector::LabelSelector;
@@ -18,6 +18,8 @@ use crate::object::Object;
 #[derive(Default)]
 pub(super) struct Objects {
     all: BTreeSet<Slot>,
+    /// The same slots, for lookups. Nothing iterates over them.
+    by_key: HashSet<Slot, foldhash::fast::RandomState>,
     groups: OnceLock<Postings<String>>,
     /// An object is listed under each of its labels.
     labels: OnceLock<Postings<u64>>,
@@ -35,6 +37,10 @@ struct Postings<T>(BTreeMap<T, BTreeSet<Slot>>);
 impl Objects {
     pub(super) fn all(&self) -> &BTreeSet<Slot> {
         &self.all
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<&Slot> {
+        self.by_key.get(key)
     }
 
     pub(super) fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Slot> {
@@ -72,30 +78,25 @@ impl Objects {
     }
 
     /// Returns the version that the object replaces.
-    pub(super) fn insert(
-        &mut self,
-        key: &Key,
-        new: &Arc<dyn Object>,
-        groups: Vec<String>,
-    ) -> Option<Arc<dyn Object>> {
-        let known = self.all.get(key).cloned();
+    pub(super) fn insert(&mut self, key: &Key, new: &Arc<dyn Object>) -> Option<Arc<dyn Object>> {
+        let known = self.by_key.get(key).cloned();
         let old = known.as_ref().map(|slot| std::mem::replace(&mut *slot.lock(), Arc::clone(new)));
         let slot = known.unwrap_or_else(|| {
             let slot = Slot(Arc::new((key.clone(), Mutex::new(Arc::clone(new)))));
             self.all.insert(slot.clone());
+            self.by_key.insert(slot.clone());
             slot
         });
-        if let Some(index) = self.groups.get_mut()
-            && let before = old.as_ref().map(|old| old.groups()).unwrap_or_default()
-            && before != groups
-        {
-            before.iter().for_each(|group| index.remove(group, key));
-            groups.into_iter().for_each(|group| index.add(group, &slot));
+        if let Some(index) = self.groups.get_mut() {
+            let (before, after) = (old.as_ref().map(|old| old.groups()).unwrap_or_default(), new.groups());
+            // Most changes keep all groups, or add one.
+            let kept = if after.starts_with(&before) { before.len() } else { 0 };
+            before[kept..].iter().for_each(|group| index.remove(group, key));
+            after.into_iter().skip(kept).for_each(|group| index.add(group, &slot));
         }
-        if old
-            .as_ref()
-            .is_none_or(|old| old.labels() != new.labels() || old.required_labels() != new.required_labels())
-        {
+        if old.as_ref().is_none_or(|old| {
+            !same(old.labels(), new.labels()) || !same(old.required_labels(), new.required_labels())
+        }) {
             old.iter().for_each(|old| self.remove_terms(key, &**old));
             self.labels.get_mut().into_iter().for_each(|index| index.add_labels(&slot));
             self.selectors.get_mut().into_iter().for_each(|index| index.add_selector(&slot));
@@ -104,7 +105,11 @@ impl Objects {
     }
 
     pub(super) fn remove(&mut self, key: &Key) -> Option<Arc<dyn Object>> {
-        let old = self.all.take(key)?.object();
+        let old = self.by_key.take(key)?.object();
+        self.all.remove(key);
+        if self.by_key.len() < self.by_key.capacity() / 8 {
+            self.by_key.shrink_to(2 * self.by_key.len());
+        }
         if let Some(index) = self.groups.get_mut() {
             old.groups().iter().for_each(|group| index.remove(group, key));
         }
@@ -127,6 +132,10 @@ impl Objects {
         self.all.iter().for_each(|slot| add(&mut index, slot));
         index
     }
+}
+
+fn same(one: Option<&Labels>, other: Option<&Labels>) -> bool {
+    one.map(std::ptr::from_ref) == other.map(std::ptr::from_ref) || one == other
 }
 
 fn terms(namespace: &str, labels: &Labels) -> impl Iterator<Item = u64> {
@@ -218,6 +227,12 @@ impl PartialEq for Slot {
 }
 
 impl Eq for Slot {}
+
+impl Hash for Slot {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.key().hash(state);
+    }
+}
 
 #[cfg(test)]
 mod tests {
