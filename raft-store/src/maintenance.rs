@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mvcc::{Command, CommandBody};
+use mvcc::{Command, CommandBody, History};
 use tokio::time::Instant;
 
+use crate::error::ProposeError;
 use crate::housekeeping::{Limits, MARK_INTERVAL, Retention};
 use crate::machine::Shared;
 use crate::proposal::proposal_id;
@@ -15,6 +16,9 @@ use crate::space::Space;
 
 /// How long housekeeping waits after a write, so that it handles many writes at once.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A compaction for age waits this part of that age for the next write, to share its sync: 15 seconds of ten minutes.
+const PATIENCE_PARTS: u32 = 40;
 
 /// How often a full disk is checked for free space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,7 +46,12 @@ impl Maintenance {
             let due = retention.plan(seams.clock.now(), shared.state().history(), &limits);
             if let Some(at) = due.filter(|_| replica.leads().is_some()) {
                 let command = Command::new(proposal_id(&seams), CommandBody::Compact(at));
-                if let Err(error) = replica.write(Arc::new(command)).await {
+                // Other members forward writes, which would not end the wait.
+                let may_wait = replica.is_alone() && !is_crowded(shared.state().history(), &limits);
+                let patience =
+                    if may_wait { limits.history_age_max / PATIENCE_PARTS } else { Duration::ZERO };
+                let written = replica.submitter().submit(command, None, patience).await;
+                if let Err(error) = written.unwrap_or(Err(ProposeError::Unknown)) {
                     tracing::warn!(%error, %at, "failed to compact history");
                 }
             }
@@ -58,6 +67,10 @@ impl Maintenance {
             }
         }
     }
+}
+
+fn is_crowded(history: &History, limits: &Limits) -> bool {
+    history.bytes() > limits.history_bytes_max || history.len() > limits.history_changes_max
 }
 
 /// Finds out whether the disk is full. Checks shortly after each write, at long intervals without writes, and at short

@@ -1,4 +1,6 @@
-//! The identifier and the size of a proposal.
+//! The identifier, the size and the urgency of a proposal.
+
+use std::time::Duration;
 
 use mvcc::{Command, CommandBody, Operation, ProposalId, Transaction};
 
@@ -6,6 +8,21 @@ use crate::seams::Seams;
 
 /// Maximum size of a transaction in bytes. Two objects of the maximum size, 8 MiB, fit.
 pub(crate) const TRANSACTION_BYTES_MAX: usize = 17 << 20;
+
+/// The resource that an idle cluster writes. A server renews its own at the same instant.
+pub(crate) const LEASES: &str = "leases.coordination.k8s.io";
+
+/// How long a renewal waits for the others. On a slow processor, each takes milliseconds before it is proposed.
+const RENEWAL_PATIENCE: Duration = Duration::from_millis(20);
+
+/// How long a command may wait for others in a quiet store, to share their sync.
+pub(crate) fn patience(body: &CommandBody) -> Duration {
+    let CommandBody::Transact(transaction) = body else { return Duration::ZERO };
+    match &transaction.operations[..] {
+        [Operation::Put(object)] if *object.key.resource == *LEASES => RENEWAL_PATIENCE,
+        _ => Duration::ZERO,
+    }
+}
 
 /// The size of a transaction in the log and in memory, accurate to a few percent.
 pub(crate) fn transaction_cost(transaction: &Transaction) -> usize {

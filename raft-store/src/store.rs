@@ -26,7 +26,7 @@ use crate::machine::Shared;
 use crate::maintenance::{Maintenance, watch_space};
 use crate::member_id::MemberId;
 use crate::past::{self, Past};
-use crate::proposal::proposal_id;
+use crate::proposal::{patience, proposal_id};
 use crate::replica::backup::Frozen;
 use crate::replica::transport::{PeerReply, PeerRequest, Peering, Refused, SnapshotReceiver};
 use crate::replica::{
@@ -164,7 +164,9 @@ impl Store {
             let (replica, background, shared) = starting.await?;
             let tasks = CancellationToken::new();
             let guarded = |part, work| tokio::spawn(guarded(tasks.clone(), alarm.guard(part), work));
-            guarded("the request forwarder", replica.clone().work(background).boxed());
+            for (part, work) in replica.work(background) {
+                guarded(part, work);
+            }
             let leadership = Arc::new(watch::Sender::new(replica.leads()));
             let membership = Arc::new(watch::Sender::new(replica.members()));
             let supervised = replica.clone().supervise(leadership.clone(), membership.clone());
@@ -341,7 +343,8 @@ impl Store {
         }
         let proposal = proposal_id(&self.inner.seams);
         let mut outcome = self.inner.shared.expect_outcome(proposal);
-        let written = submitter.submit(Command::new(proposal, body), room);
+        let patience = patience(&body);
+        let written = submitter.submit(Command::new(proposal, body), Some(room), patience);
         let written = tokio::time::timeout(WRITE_WAIT_MAX, written).await.ok().and_then(Result::ok);
         let wait_max = match written.unwrap_or(Err(ProposeError::Unknown)) {
             Ok(()) => OUTCOME_WAIT_MAX,
@@ -492,8 +495,7 @@ impl Store {
     /// Reports that this member should refuse all writes that can wait: its disk is full, and no other member leads.
     /// They would use up the space that deletions need.
     pub fn refuses_growth(&self) -> Option<Arc<Shortage>> {
-        let is_led = self.leader().is_some() && self.term().is_none();
-        self.full_disk().filter(|_| !is_led)
+        self.full_disk().filter(|_| self.leader().is_none() || self.term().is_some())
     }
 
     /// Whether this member's state agrees with that of the majority, as far as it has been compared. A wrong state must

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,8 @@ const GROUP_MAX: usize = 4096;
 /// being woken by it would take about as long as the sync.
 const QUICK_BYTES_MAX: usize = 16 << 10;
 const QUICK_MAX: Duration = Duration::from_millis(1);
+/// The same for a member without others, whose thread has no heartbeats to send. Flash cards are within this time.
+const QUICK_ALONE_MAX: Duration = Duration::from_millis(50);
 
 /// The name of this part in an alarm.
 const PART: &str = "the log writer";
@@ -69,10 +72,11 @@ pub(crate) struct Committer {
 }
 
 impl Writer {
-    /// `may_block` says whether the thread of the runtime belongs to the store, and may wait for a quick disk.
+    /// With `own_thread`, the thread of the runtime belongs to the store, and may wait for a quick disk. Its value says whether
+    /// this member is the only one.
     pub(crate) fn start(
         backend: Box<dyn LogBackend>,
-        may_block: bool,
+        own_thread: Option<Arc<AtomicBool>>,
         alarm: Alarm,
         vitals: Arc<Vitals>,
     ) -> Self {
@@ -81,7 +85,7 @@ impl Writer {
         let handle = match committer.backend.pause() {
             Some(_) => tokio::spawn(run_paused(committer, receiver, alarm)),
             None if committer.backend.is_inline() => return Self::Inline(Mutex::new(committer)),
-            None => tokio::spawn(run(committer, receiver, may_block, alarm)),
+            None => tokio::spawn(run(committer, receiver, own_thread, alarm)),
         };
         Self::Task(Mutex::new(Some(Task { sender, handle })))
     }
@@ -174,15 +178,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 async fn run(
     mut committer: Committer,
     mut requests: mpsc::UnboundedReceiver<Request>,
-    may_block: bool,
+    own_thread: Option<Arc<AtomicBool>>,
     alarm: Alarm,
 ) {
     let _guard = alarm.guard(PART);
     let mut took = Duration::MAX;
     while let Some(first) = requests.recv().await {
         let is_small = |bytes: Option<usize>| bytes.is_some_and(|bytes| bytes <= QUICK_BYTES_MAX);
-        let is_quick = may_block && took <= QUICK_MAX && is_small(first.bytes());
-        if is_quick {
+        let is_alone = own_thread.as_ref().is_some_and(|is_alone| is_alone.load(Ordering::Relaxed));
+        let quick_max = if is_alone { QUICK_ALONE_MAX } else { QUICK_MAX };
+        let is_quick = own_thread.is_some() && took <= quick_max && is_small(first.bytes());
+        if is_quick && !is_alone {
             // The appends to other members and the answers to earlier writes must not wait for this sync.
             tokio::task::yield_now().await;
         }
@@ -224,7 +230,11 @@ impl Committer {
                 Request::Commit { build, done, .. } => {
                     let built = build();
                     bytes += built.iter().map(size).sum::<usize>();
-                    built.into_iter().for_each(|op| join(&mut ops, op));
+                    if ops.is_empty() {
+                        ops = built;
+                    } else {
+                        built.into_iter().for_each(|op| join(&mut ops, op));
+                    }
                     waiting.push(done);
                     if bytes >= GROUP_BYTES_MAX {
                         self.finish(std::mem::take(&mut ops), std::mem::take(&mut waiting));

@@ -44,7 +44,7 @@ pub use record::Record;
 use retirement::Backlog;
 
 /// Resources that change often and whose old versions are of little use. Their history is kept only in memory.
-pub const FLEETING: [&str; 2] = ["leases.coordination.k8s.io", "events"];
+pub const FLEETING: [&str; 2] = [crate::proposal::LEASES, "events"];
 
 /// The folder of the history in the directory of a store.
 pub(crate) const FOLDER: &str = "history";

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use futures::{Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use mvcc::{Command, CommandBody, FEATURE_LEVEL_MAX, Term};
 use openraft::entry::RaftPayload as _;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -173,12 +173,13 @@ impl RaftStateMachine<TypeConfig> for Applier {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         let _guard = self.alarm.guard("apply");
-        let mut batches = entries.ready_chunks(BATCH_MAX);
-        while let Some(batch) = batches.next().await {
-            let mut responders = Vec::with_capacity(batch.len());
+        let mut entries = entries.fuse();
+        while let Some(first) = entries.next().await {
+            let ready = std::iter::from_fn(|| entries.next().now_or_never().flatten());
+            let mut responders = Vec::new();
             let applied = {
                 let mut core = self.core();
-                for item in batch {
+                for item in std::iter::once(first).chain(ready).take(BATCH_MAX) {
                     let (entry, responder) = item?;
                     core.apply(&entry);
                     responders.extend(responder);

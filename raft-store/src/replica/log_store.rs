@@ -6,6 +6,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -34,6 +35,7 @@ struct Shared {
     writer: Writer,
     /// Maximum size of the entries that stay in memory after they were applied.
     held_bytes_max: usize,
+    is_alone: Arc<AtomicBool>,
     vitals: Arc<Vitals>,
 }
 
@@ -41,7 +43,8 @@ impl LogStore {
     /// An empty log that is lost when the process ends.
     pub(crate) fn in_memory() -> Self {
         let (tail, writer, held_bytes_max) = (Mutex::default(), Writer::Nowhere, usize::MAX);
-        Self { shared: Arc::new(Shared { tail, writer, held_bytes_max, vitals: Arc::default() }) }
+        let (is_alone, vitals) = Default::default();
+        Self { shared: Arc::new(Shared { tail, writer, held_bytes_max, is_alone, vitals }) }
     }
 
     /// Loads the log of a backend and starts the task that writes to it.
@@ -53,8 +56,23 @@ impl LogStore {
         vitals: Arc<Vitals>,
     ) -> io::Result<Self> {
         let tail = Mutex::new(Tail::recovered(backend.load()?)?);
-        let writer = Writer::start(backend, may_block, alarm, vitals.clone());
-        Ok(Self { shared: Arc::new(Shared { tail, writer, held_bytes_max, vitals }) })
+        let is_alone = Arc::<AtomicBool>::default();
+        let writer = Writer::start(backend, may_block.then(|| is_alone.clone()), alarm, vitals.clone());
+        Ok(Self { shared: Arc::new(Shared { tail, writer, held_bytes_max, is_alone, vitals }) })
+    }
+
+    /// Sets whether this member is the only one. No heartbeat and no append to another member then waits behind a sync.
+    pub(super) fn set_alone(&self, is_alone: bool) {
+        self.shared.is_alone.store(is_alone, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.shared.is_alone.load(Ordering::Relaxed)
+    }
+
+    /// Whether the log has a backend.
+    pub(super) fn is_durable(&self) -> bool {
+        !matches!(self.shared.writer, Writer::Nowhere)
     }
 
     /// Waits for pending writes and closes the backend.
@@ -187,14 +205,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let committed =
                 committed.map(|log_id| Op::Committed(convert::record(&convert::position(&log_id))));
             let records = entries.iter().map(record).collect();
-            committed.into_iter().chain([Op::Append(records)]).collect()
+            [Op::Append(records)].into_iter().chain(committed).collect()
         };
         let (vitals, began) = (self.shared.vitals.clone(), std::time::Instant::now());
+        let (ending, ended) = self.is_alone().then(oneshot::channel::<()>).unzip();
         let done = move |result| {
             vitals.append.observe(began.elapsed());
             callback.io_completed(result);
+            drop(ending);
         };
         self.shared.writer.submit(build, Some(bytes), Box::new(done));
+        // An engine without other members has nothing to do meanwhile. If it waits here, it commits the entries in the same round
+        // of its loop, which saves a third of its work.
+        if let Some(ended) = ended {
+            let _ = ended.await;
+        }
         Ok(())
     }
 

@@ -23,9 +23,10 @@ use super::arrivals::Arrivals;
 use super::convert;
 use super::medium::Medium;
 use super::network::PeerClient;
+use super::runtime::Runtime;
 use super::soundness::Soundness;
 use super::transport::{Begin, PeerReply, PeerRequest};
-use super::types::{LogId, Peer, Proposal, Runtime, TypeConfig};
+use super::types::{LogId, Peer, Proposal, TypeConfig};
 use super::{Applier, LogStore, Peers, Snapshots};
 use crate::alarm::Alarm;
 use crate::error::{OpenError, ProposeError, ReadError};
@@ -87,6 +88,7 @@ pub(super) struct EngineContext {
 /// A running engine.
 pub(super) struct Member {
     raft: Raft,
+    metrics: Metrics,
     log: LogStore,
     snapshots: Snapshots,
     id: MemberId,
@@ -138,8 +140,9 @@ impl Member {
         });
         let (voters, members): (Vec<u64>, usize) = asking.await.map_err(refused)?;
         let is_sole = AtomicBool::new(voters == [id.0]);
-        let heard = Mutex::default();
-        let member = Self { raft, log, snapshots, id, peers, is_sole, heard, context };
+        log.set_alone(voters == [id.0] && members == 1);
+        let (heard, metrics) = (Mutex::default(), raft.metrics());
+        let member = Self { raft, metrics, log, snapshots, id, peers, is_sole, heard, context };
         match member.recover(members > 1).await {
             Ok(()) => Ok(member),
             Err(error) => {
@@ -187,6 +190,7 @@ impl Member {
 
     /// From now on reads are confirmed by a quorum, and the leader sends heartbeats.
     pub(super) fn give_up_soleness(&self) {
+        self.log.set_alone(false);
         // Until now, this member was a quorum by itself.
         if self.is_sole() {
             self.hear();
@@ -276,7 +280,7 @@ impl Member {
 
     /// The leader that this member knows.
     pub(super) fn leader_id(&self) -> Option<u64> {
-        self.metrics().borrow_watched().current_leader
+        self.metrics.borrow_watched().current_leader
     }
 
     /// A client for the leader and the leader's term, if another member leads.
@@ -290,8 +294,7 @@ impl Member {
 
     /// The term in which this member leads, if it is the leader.
     pub(super) fn leads(&self) -> Option<Term> {
-        let metrics = self.metrics();
-        let now = metrics.borrow_watched();
+        let now = self.metrics.borrow_watched();
         let leads = now.running_state.is_ok() && now.state == ServerState::Leader;
         leads.then_some(Term(now.current_term))
     }
@@ -314,7 +317,7 @@ impl Member {
 
     /// Whether the engine is running.
     pub(super) fn runs(&self) -> bool {
-        self.metrics().borrow_watched().running_state.is_ok()
+        self.metrics.borrow_watched().running_state.is_ok()
     }
 
     /// Calls `changed` on every change of the vote, the leader or the members, and returns the reason when the engine stops.

@@ -23,6 +23,7 @@ mod peer_requests;
 mod progress;
 mod recovery;
 mod reinstall;
+mod runtime;
 mod snapshot;
 mod soundness;
 mod supervisor;

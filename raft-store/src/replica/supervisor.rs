@@ -148,15 +148,14 @@ impl Replica {
         ))
     }
 
-    /// Writes and forwards proposals, confirms reads and completes membership changes. Never returns.
-    pub(crate) async fn work(self, tasks: BackgroundTasks) {
-        let BackgroundTasks { forwarding, reading, batcher } = tasks;
-        tokio::join!(
-            batcher.run(self.clone()),
-            forwarding.run(self.clone()),
-            reading.run(self.clone()),
-            self.settle()
-        );
+    /// The work of separate tasks, with their names.
+    pub(crate) fn work(&self, tasks: BackgroundTasks) -> [(&'static str, BoxFuture<'static, ()>); 4] {
+        [
+            ("the queue of proposals", tasks.batcher.run(self.clone()).boxed()),
+            ("the request forwarder", tasks.forwarding.run(self.clone()).boxed()),
+            ("the queue of reads", tasks.reading.run(self.clone()).boxed()),
+            ("the completion of membership changes", self.clone().settle().boxed()),
+        ]
     }
 
     /// Completes membership changes that a previous leader has left incomplete. Never returns if there are peers.
@@ -240,13 +239,18 @@ impl Replica {
         self.running.load().progress()
     }
 
+    /// Whether this member is the only one.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.running.load().log().is_alone()
+    }
+
     /// Whether the store can have other members.
     pub(crate) fn has_peers(&self) -> bool {
         self.factory.peering.is_some()
     }
 
     /// Writes a command here or through the leader, and returns once the leader has applied it.
-    pub(crate) async fn write(&self, command: Arc<Command>) -> Result<(), ProposeError> {
+    async fn write(&self, command: Arc<Command>) -> Result<(), ProposeError> {
         let deadline = Instant::now() + LEADER_WAIT_MAX;
         loop {
             let member = self.member();

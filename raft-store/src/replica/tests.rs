@@ -13,9 +13,10 @@ use proptest::test_runner::{Config, TestRunner};
 
 use super::applier::Core;
 use super::memory_snapshot::MemorySnapshot;
+use super::runtime::Runtime;
 use super::snapshot::Contents;
 use super::soundness::Soundness;
-use super::types::{Entry, LogId, Runtime, StoredMembership, TypeConfig};
+use super::types::{Entry, LogId, StoredMembership, TypeConfig};
 use super::{Applier, LogStore, Snapshots};
 use crate::alarm::Alarm;
 use crate::log::{DiskLog, FaultyBackend, FaultyDisk, LogBackend, MemBackend};

@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use mvcc::Command;
 
+use super::runtime::Runtime;
+
 /// A command in the log. Cloning only increments a reference count: the caller, the log entries in memory and the state
 /// share the bytes of an object.
 #[derive(Debug, Clone)]
@@ -48,9 +50,39 @@ pub(crate) struct Peer {
     pub(crate) address: String,
 }
 
-/// Tasks and timers are those of tokio. Random numbers are derived from the seed of the scope in which Raft is started.
-pub(crate) type Runtime = openraft::impls::TokioRuntime;
+/// Learns what becomes of a write. The engine calls it in its own tasks.
+pub(crate) trait Observer<T>: Send + Sync {
+    fn on_commit(&self);
+    /// `None` if the engine has stopped without a result.
+    fn on_end(&self, result: Option<T>);
+}
 
+/// Reports to an [`Observer`], without a channel and a task in between.
+pub(crate) struct Responder<T>(Option<Arc<dyn Observer<T>>>);
+
+impl<T> Responder<T> {
+    pub(crate) fn new(observer: Arc<dyn Observer<T>>) -> Self {
+        Self(Some(observer))
+    }
+}
+
+impl<T: 'static> openraft::raft::responder::Responder<TypeConfig, T> for Responder<T> {
+    fn on_commit(&mut self, _: LogId) {
+        self.0.iter().for_each(|observer| observer.on_commit());
+    }
+
+    fn on_complete(mut self, result: T) {
+        self.0.take().expect("only taken at the end").on_end(Some(result));
+    }
+}
+
+impl<T> Drop for Responder<T> {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|observer| observer.on_end(None));
+    }
+}
+
+/// Random numbers are derived from the seed of the scope in which Raft is started.
 type SeededRuntime = openraft::rt::deterministic_rng::DeterministicRng<Runtime>;
 
 openraft::declare_raft_types!(
@@ -63,6 +95,7 @@ openraft::declare_raft_types!(
         // With these leader ids a term has at most one leader. A fence contains only a term, so it depends on this.
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
         AsyncRuntime = SeededRuntime,
+        Responder<T> = Responder<T>,
 );
 
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;

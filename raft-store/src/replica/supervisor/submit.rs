@@ -1,21 +1,27 @@
 //! Passes proposals to the engine in batches. Those that arrive while a batch is being committed form the next one, so they
-//! share its sync, its messages and the work of the engine. A proposal that finds no batch in progress does not wait.
+//! share its sync, its messages and the work of the engine. A proposal that finds no batch in progress does not wait, unless it
+//! has patience: in a quiet store, periodic writes wait for each other, so that the disk writes one page for all of them.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use mvcc::Command;
 use openraft::errors::ClientWriteError;
-use openraft::impls::ProgressResponder;
-use openraft::type_config::alias::OneshotReceiverOf;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use openraft::rt::{Mpsc as _, MpscReceiver as _};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, Sleep};
 
 use super::Replica;
 use crate::error::ProposeError;
 use crate::proposal::TRANSACTION_BYTES_MAX;
 use crate::replica::member::{BATCH_MAX, COMMIT_WAIT_MAX};
-use crate::replica::types::{LogId, Proposal, TypeConfig};
+use crate::replica::runtime::queue::{self, Queue};
+use crate::replica::types::{Observer, Proposal, Responder, TypeConfig};
 
 /// The unit in which the size of proposals in flight is counted.
 const UNIT_BYTES: usize = 1024;
@@ -30,32 +36,60 @@ const SPLIT_MIN: usize = 16;
 /// How long a batch waits for the commit of the previous one. Without a quorum, that never happens.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(20);
 
+/// Patience counts only after this time without a proposal, so it never limits the rate of writes.
+const QUIET: Duration = Duration::from_millis(200);
+
 /// Receives the result of [`Replica::write`]. If it is closed, the outcome is unknown.
 pub(crate) type WriteReceiver = oneshot::Receiver<Result<(), ProposeError>>;
+
+type EngineResult = openraft::raft::ClientWriteResult<TypeConfig>;
 
 struct Submission {
     command: Arc<Command>,
     began: Instant,
+    /// How long it may wait for other proposals.
+    patience: Duration,
     answer: oneshot::Sender<Result<(), ProposeError>>,
-    _room: OwnedSemaphorePermit,
+    _room: Option<OwnedSemaphorePermit>,
 }
 
 /// The queue of proposals. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Submitter {
-    queue: mpsc::Sender<Submission>,
+    queue: queue::Sender<Submission>,
     room: Arc<Semaphore>,
 }
 
 /// Writes the proposals of a [`Submitter`].
 pub(super) struct Batcher {
-    waiting: mpsc::Receiver<Submission>,
+    waiting: queue::Receiver<Submission>,
+    /// The batches that the engine may not have answered yet, oldest first, with their deadlines.
+    written: VecDeque<(Instant, Arc<Batch>)>,
+    /// Ends at or before the first of these deadlines. One timer serves many batches.
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+/// Proposals that the engine appends together or not at all. It reports only about the last one: when that is applied, all are.
+struct Batch {
+    /// The engine holds the batch, which must not keep the engine running.
+    replica: Weak<Replica>,
+    state: Mutex<BatchState>,
+}
+
+struct BatchState {
+    /// Empty once they are answered.
+    submissions: Vec<Submission>,
+    is_committed: bool,
+    /// The task of the next batch.
+    next: Option<Waker>,
 }
 
 impl Submitter {
     pub(super) fn new() -> (Self, Batcher) {
-        let (queue, waiting) = mpsc::channel(IN_FLIGHT_UNITS_MAX);
-        (Self { queue, room: Arc::new(Semaphore::new(IN_FLIGHT_UNITS_MAX)) }, Batcher { waiting })
+        // A place for each unit of room, and one for housekeeping.
+        let (queue, waiting) = Queue::channel(IN_FLIGHT_UNITS_MAX + 1);
+        let batcher = Batcher { waiting, written: VecDeque::new(), timer: None };
+        (Self { queue, room: Arc::new(Semaphore::new(IN_FLIGHT_UNITS_MAX)) }, batcher)
     }
 
     /// Waits until a proposal of this size fits.
@@ -70,14 +104,19 @@ impl Submitter {
         self.room(IN_FLIGHT_UNITS_MAX * UNIT_BYTES).await.map(drop)
     }
 
-    /// Queues a command. It is written even if the receiver is dropped.
-    pub(crate) fn submit(&self, command: Command, room: OwnedSemaphorePermit) -> WriteReceiver {
+    /// Queues a command. It is written even if the receiver is dropped. Only housekeeping has no room.
+    pub(crate) fn submit(
+        &self,
+        command: Command,
+        room: Option<OwnedSemaphorePermit>,
+        patience: Duration,
+    ) -> WriteReceiver {
         let (answer, written) = oneshot::channel();
-        let submission =
-            Submission { command: Arc::new(command), began: Instant::now(), answer, _room: room };
-        // The queue has a place for each unit of room, so it can only be closed.
-        if let Err(unsent) = self.queue.try_send(submission) {
-            let _ = unsent.into_inner().answer.send(Err(ProposeError::Stopped));
+        let (command, began) = (Arc::new(command), Instant::now());
+        // The queue is never full, so it can only be closed.
+        if let Err(unsent) = self.queue.try_send(Submission { command, began, patience, answer, _room: room })
+        {
+            let _ = unsent.answer.send(Err(ProposeError::Stopped));
         }
         written
     }
@@ -91,60 +130,133 @@ impl Submitter {
 impl Batcher {
     /// Writes proposals until the queue is closed.
     pub(super) async fn run(mut self, replica: Replica) {
-        let mut previous: Option<(CommitReceiver, usize)> = None;
-        while let Some(first) = self.waiting.recv().await {
-            let mut size = BATCH_MAX;
-            if let Some((mut committed, before)) = previous.take()
-                && self.waiting.len() < BATCH_MAX
-                && (&mut committed).now_or_never().is_none()
-            {
-                let _ = tokio::time::timeout(TURN_WAIT_MAX, committed).await;
-                // With two batches of similar size, one is applied and answered while the other is written.
-                size = (before + 1 + self.waiting.len()).div_ceil(2).clamp(SPLIT_MIN, BATCH_MAX);
+        let replica = Arc::new(replica);
+        let (mut busy_at, mut before) = (Instant::now(), 0);
+        while let Some(first) = self.next().await {
+            let is_patient = !first.patience.is_zero() && first.began >= busy_at + QUIET;
+            let mut batch = vec![first];
+            if is_patient && replica.member().log().is_durable() {
+                self.gather(&mut batch).await;
             }
-            let mut batch = Vec::with_capacity(size.min(1 + self.waiting.len()));
-            batch.push(first);
-            batch.extend(std::iter::from_fn(|| self.waiting.try_recv().ok()).take(size - 1));
-            if replica.leads().is_none() {
+            let more = self.take_turn(before).await.saturating_sub(batch.len()).min(self.waiting.waiting());
+            batch.reserve_exact(more);
+            batch.extend((0..more).map_while(|_| self.waiting.try_recv().ok()));
+            (busy_at, before) = (Instant::now(), batch.len());
+            if replica.leads().is_some() {
+                self.write(&replica, batch, busy_at + COMMIT_WAIT_MAX);
+            } else {
                 batch.into_iter().for_each(|submission| submission.write_alone(&replica));
-                continue;
             }
-            let (responder, committed, result) = ProgressResponder::new();
-            previous = Some((committed, batch.len()));
-            // In a task of its own, because a call to the engine must not be cancelled.
-            let writing = write_batch(replica.clone(), batch, (responder, result));
-            tokio::spawn(tokio::task::coop::unconstrained(writing));
+        }
+    }
+
+    /// Waits for a proposal. Meanwhile gives up the batches whose deadline has passed.
+    async fn next(&mut self) -> Option<Submission> {
+        poll_fn(|context| {
+            while self.timer.as_mut().is_some_and(|timer| timer.poll_unpin(context).is_ready()) {
+                let now = Instant::now();
+                while let Some((_, batch)) = self.written.pop_front_if(|(deadline, _)| *deadline <= now) {
+                    batch.on_end(None);
+                }
+                self.timer = self.written.front().map(|(deadline, _)| timer(*deadline));
+            }
+            self.waiting.poll_recv(context)
+        })
+        .await
+    }
+
+    /// Adds the proposals that arrive until the patience of one has ended.
+    async fn gather(&mut self, batch: &mut Vec<Submission>) {
+        while batch.len() < SPLIT_MIN
+            && let Some(until) = batch.iter().map(|waiting| waiting.began + waiting.patience).min()
+            && until > Instant::now()
+            && let Ok(Some(next)) = tokio::time::timeout_at(until, self.next()).await
+        {
+            batch.push(next);
+        }
+        // This wait says nothing about the health of replication.
+        let now = Instant::now();
+        batch.iter_mut().for_each(|waiting| waiting.began = now);
+    }
+
+    /// Waits for the commit of the previous batch, which had the size `before`. Returns the size for the next one.
+    async fn take_turn(&mut self, before: usize) -> usize {
+        let previous = self.written.back().filter(|(_, batch)| !batch.state().is_committed);
+        let Some((_, previous)) = previous.filter(|_| self.waiting.waiting() < BATCH_MAX) else {
+            return BATCH_MAX;
+        };
+        let committed = poll_fn(|context| {
+            let mut state = previous.state();
+            if state.is_committed {
+                return Poll::Ready(());
+            }
+            state.next = Some(context.waker().clone());
+            Poll::Pending
+        });
+        if tokio::time::timeout(TURN_WAIT_MAX, committed).await.is_err() {
+            // Only one batch waits for it.
+            previous.on_commit();
+        }
+        // With two batches of similar size, one is applied and answered while the other is written.
+        (before + 1 + self.waiting.waiting()).div_ceil(2).clamp(SPLIT_MIN, BATCH_MAX)
+    }
+
+    /// Appends a batch on the leader.
+    fn write(&mut self, replica: &Arc<Replica>, submissions: Vec<Submission>, deadline: Instant) {
+        let proposals =
+            submissions.iter().map(|submission| (Proposal::new(submission.command.clone()), None));
+        let mut writes: Vec<_> = proposals.collect();
+        let state = Mutex::new(BatchState { submissions, is_committed: false, next: None });
+        let batch = Arc::new(Batch { replica: Arc::downgrade(replica), state });
+        writes.last_mut().expect("a batch is not empty").1 = Some(Responder::new(batch.clone()));
+        while self.written.pop_front_if(|(_, batch)| batch.state().submissions.is_empty()).is_some() {}
+        self.written.push_back((deadline, batch));
+        self.timer.get_or_insert_with(|| timer(deadline));
+        let member = replica.member();
+        // An engine that has stopped drops the responder.
+        let mut writing = Box::pin(async move { drop(member.raft().write_many(writes).await) });
+        // A call to the engine must not be cancelled with this task.
+        if writing.as_mut().now_or_never().is_none() {
+            tokio::spawn(writing);
         }
     }
 }
 
-type CommitReceiver = OneshotReceiverOf<TypeConfig, LogId>;
-type EngineResult = openraft::raft::ClientWriteResult<TypeConfig>;
-type Response = (ProgressResponder<TypeConfig, EngineResult>, OneshotReceiverOf<TypeConfig, EngineResult>);
+fn timer(deadline: Instant) -> Pin<Box<Sleep>> {
+    Box::pin(tokio::time::sleep_until(deadline))
+}
 
-/// Appends a batch on the leader. `last` is the channel for the result of its last proposal.
-async fn write_batch(replica: Replica, batch: Vec<Submission>, last: Response) {
-    let responses = (1..batch.len()).map(|_| ProgressResponder::complete_only()).chain([last]);
-    let (member, mut results) = (replica.member(), Vec::with_capacity(batch.len()));
-    for (submission, (responder, result)) in batch.iter().zip(responses) {
-        // An engine that has stopped drops the responder.
-        let _ =
-            member.raft().client_write_ff(Proposal::new(submission.command.clone()), Some(responder)).await;
-        results.push(result);
+impl Batch {
+    fn state(&self) -> MutexGuard<'_, BatchState> {
+        self.state.lock().expect("no panic while the lock is held")
     }
-    drop(member);
-    let answering = async {
-        for (submission, result) in batch.into_iter().zip(results) {
-            match result.await {
-                Ok(Ok(_)) => submission.finish(&replica, Ok(())),
+}
+
+impl Observer<EngineResult> for Batch {
+    fn on_commit(&self) {
+        let mut state = self.state();
+        state.is_committed = true;
+        let next = state.next.take();
+        drop(state);
+        next.into_iter().for_each(Waker::wake);
+    }
+
+    fn on_end(&self, result: Option<EngineResult>) {
+        self.on_commit();
+        let submissions = std::mem::take(&mut self.state().submissions);
+        let replica = self.replica.upgrade();
+        for submission in submissions {
+            match (&result, replica.as_deref()) {
+                (Some(Ok(_)), replica) => submission.finish(replica, Ok(())),
                 // The engine returns this error only before it appends.
-                Ok(Err(ClientWriteError::ForwardToLeader(_))) => submission.write_alone(&replica),
+                (Some(Err(ClientWriteError::ForwardToLeader(_))), Some(replica)) => {
+                    submission.write_alone(replica);
+                }
                 // Another leader has taken over, or the disk has failed. A log may contain the command.
-                Ok(Err(_)) | Err(_) => submission.finish(&replica, Err(ProposeError::Unknown)),
+                (_, replica) => submission.finish(replica, Err(ProposeError::Unknown)),
             }
         }
-    };
-    let _ = tokio::time::timeout(COMMIT_WAIT_MAX, answering).await;
+    }
 }
 
 impl Submission {
@@ -153,12 +265,12 @@ impl Submission {
         let replica = replica.clone();
         tokio::spawn(async move {
             let written = replica.write(self.command.clone()).await;
-            self.finish(&replica, written);
+            self.finish(Some(&replica), written);
         });
     }
 
-    fn finish(self, replica: &Replica, written: Result<(), ProposeError>) {
-        replica.vitals().replicate.observe(self.began.elapsed());
+    fn finish(self, replica: Option<&Replica>, written: Result<(), ProposeError>) {
+        replica.iter().for_each(|replica| replica.vitals().replicate.observe(self.began.elapsed()));
         // The caller may have been cancelled.
         let _ = self.answer.send(written);
     }

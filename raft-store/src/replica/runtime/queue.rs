@@ -1,0 +1,197 @@
+//! A bounded queue with many senders and one receiver. Tasks are woken, and messages dropped, outside of its lock.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll, Waker, ready};
+
+use openraft::rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError};
+
+use super::{lock, spend_budget};
+
+/// An empty queue keeps the memory for this many messages.
+const KEPT_MAX: usize = 256;
+
+pub(crate) struct Queue;
+
+pub(crate) struct Sender<T>(Arc<Mutex<State<T>>>);
+
+/// A sender that does not keep the queue open.
+pub(crate) struct WeakSender<T>(Arc<Mutex<State<T>>>);
+
+pub(crate) struct Receiver<T>(Arc<Mutex<State<T>>>);
+
+struct State<T> {
+    messages: VecDeque<T>,
+    capacity: usize,
+    senders: usize,
+    has_receiver: bool,
+    receiving: Option<Waker>,
+    /// The tasks that wait for room. All are woken together, because some may have stopped waiting.
+    sending: Vec<Waker>,
+}
+
+impl Mpsc for Queue {
+    type Sender<T: Send> = Sender<T>;
+    type Receiver<T: Send> = Receiver<T>;
+    type WeakSender<T: Send> = WeakSender<T>;
+
+    fn channel<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+        assert!(capacity > 0, "a queue has room for a message");
+        let (messages, sending) = (VecDeque::new(), Vec::new());
+        let state = State { messages, capacity, senders: 1, has_receiver: true, receiving: None, sending };
+        let state = Arc::new(Mutex::new(state));
+        (Sender(state.clone()), Receiver(state))
+    }
+
+    fn buffer_size_range() -> RangeInclusive<usize> {
+        1..=usize::MAX
+    }
+}
+
+impl<T> Sender<T> {
+    /// Returns the message if the queue is full or closed.
+    pub(crate) fn try_send(&self, message: T) -> Result<(), T> {
+        let state = lock(&self.0);
+        if state.is_full() { Err(message) } else { push(state, message) }
+    }
+}
+
+fn push<T>(mut state: MutexGuard<'_, State<T>>, message: T) -> Result<(), T> {
+    if !state.has_receiver {
+        return Err(message);
+    }
+    state.messages.push_back(message);
+    wake_receiver(state);
+    Ok(())
+}
+
+fn wake_receiver<T>(mut state: MutexGuard<'_, State<T>>) {
+    let receiving = state.receiving.take();
+    drop(state);
+    receiving.into_iter().for_each(Waker::wake);
+}
+
+impl<T: Send> MpscSender<Queue, T> for Sender<T> {
+    fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + Send {
+        let mut message = Some(message);
+        poll_fn(move |context| {
+            let mut state = lock(&self.0);
+            if !state.is_full() {
+                return Poll::Ready(push(state, message.take().expect("sent once")).map_err(SendError));
+            }
+            if !state.sending.iter().any(|waker| waker.will_wake(context.waker())) {
+                state.sending.push(context.waker().clone());
+            }
+            Poll::Pending
+        })
+    }
+
+    fn downgrade(&self) -> WeakSender<T> {
+        WeakSender(self.0.clone())
+    }
+}
+
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Self {
+        lock(&self.0).senders += 1;
+        Self(self.0.clone())
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0);
+        state.senders -= 1;
+        if state.senders == 0 {
+            wake_receiver(state);
+        }
+    }
+}
+
+impl<T: Send> MpscWeakSender<Queue, T> for WeakSender<T> {
+    fn upgrade(&self) -> Option<Sender<T>> {
+        let mut state = lock(&self.0);
+        (state.senders > 0).then(|| {
+            state.senders += 1;
+            Sender(self.0.clone())
+        })
+    }
+}
+
+impl<T> Clone for WeakSender<T> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<T> Receiver<T> {
+    /// The number of messages in the queue.
+    pub(crate) fn waiting(&self) -> usize {
+        lock(&self.0).messages.len()
+    }
+
+    /// `None` once the queue is empty and has no sender.
+    pub(crate) fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<T>> {
+        let mut state = lock(&self.0);
+        if state.messages.is_empty() && state.senders > 0 {
+            match &mut state.receiving {
+                Some(waker) => waker.clone_from(context.waker()),
+                none => *none = Some(context.waker().clone()),
+            }
+            return Poll::Pending;
+        }
+        ready!(spend_budget(context));
+        Poll::Ready(pop(state))
+    }
+}
+
+fn pop<T>(mut state: MutexGuard<'_, State<T>>) -> Option<T> {
+    let message = state.messages.pop_front();
+    if state.messages.is_empty() {
+        state.messages.shrink_to(KEPT_MAX);
+    }
+    wake_senders(state);
+    message
+}
+
+fn wake_senders<T>(mut state: MutexGuard<'_, State<T>>) {
+    if !state.sending.is_empty() {
+        let sending = std::mem::take(&mut state.sending);
+        drop(state);
+        sending.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl<T: Send> MpscReceiver<T> for Receiver<T> {
+    fn recv(&mut self) -> impl Future<Output = Option<T>> + Send {
+        poll_fn(|context| self.poll_recv(context))
+    }
+
+    fn try_recv(&mut self) -> Result<T, TryRecvError> {
+        let state = lock(&self.0);
+        match (state.messages.is_empty(), state.senders) {
+            (true, 0) => Err(TryRecvError::Disconnected),
+            (true, _) => Err(TryRecvError::Empty),
+            (false, _) => Ok(pop(state).expect("not empty")),
+        }
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0);
+        state.has_receiver = false;
+        let unread = (std::mem::take(&mut state.messages), state.receiving.take());
+        wake_senders(state);
+        drop(unread);
+    }
+}
+
+impl<T> State<T> {
+    /// A closed queue is empty.
+    fn is_full(&self) -> bool {
+        self.messages.len() >= self.capacity
+    }
+}

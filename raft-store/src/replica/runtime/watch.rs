@@ -1,0 +1,171 @@
+//! A channel that keeps only its latest value. Lock order: the value, then the state. Tasks are woken outside of both.
+
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::task::{Context, Poll, Waker, ready};
+
+use openraft::rt::watch::SendError;
+use openraft::rt::{RecvError, Watch, WatchReceiver, WatchSender};
+
+use super::{lock, spend_budget};
+
+pub(crate) struct Latest;
+
+pub(crate) struct Sender<T>(Arc<Shared<T>>);
+
+pub(crate) struct Receiver<T> {
+    shared: Arc<Shared<T>>,
+    number: u64,
+    /// The last version that this receiver has seen.
+    seen: u64,
+}
+
+struct Shared<T> {
+    value: RwLock<T>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    version: u64,
+    senders: usize,
+    receivers: usize,
+    /// The number of the newest receiver.
+    numbered: u64,
+    /// At most one task for each receiver, with the receiver's number.
+    waiting: Vec<(u64, Waker)>,
+}
+
+impl Watch for Latest {
+    type Sender<T: Send + Sync> = Sender<T>;
+    type Receiver<T: Send + Sync> = Receiver<T>;
+    type Ref<'a, T: Send + 'a> = RwLockReadGuard<'a, T>;
+
+    fn channel<T: Send + Sync>(value: T) -> (Sender<T>, Receiver<T>) {
+        let state = Mutex::new(State { senders: 1, ..State::default() });
+        let shared = Arc::new(Shared { value: RwLock::new(value), state });
+        let receiver = Receiver::new(&shared, None);
+        (Sender(shared), receiver)
+    }
+}
+
+impl<T> Shared<T> {
+    fn read(&self) -> RwLockReadGuard<'_, T> {
+        self.value.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn wake_all(mut state: MutexGuard<'_, State>) {
+    if state.waiting.len() > 1 {
+        let waiting = std::mem::take(&mut state.waiting);
+        drop(state);
+        waiting.into_iter().for_each(|(_, waker)| waker.wake());
+    } else if let Some((_, waker)) = state.waiting.pop() {
+        drop(state);
+        waker.wake();
+    }
+}
+
+impl<T: Send + Sync> WatchSender<Latest, T> for Sender<T> {
+    fn send(&self, mut value: T) -> Result<(), SendError<T>> {
+        if lock(&self.0.state).receivers == 0 {
+            return Err(SendError(value));
+        }
+        self.send_if_modified(|stored| {
+            std::mem::swap(stored, &mut value);
+            true
+        });
+        Ok(())
+    }
+
+    fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+        let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        if !modify(&mut value) {
+            return false;
+        }
+        let mut state = lock(&self.0.state);
+        state.version += 1;
+        drop(value);
+        wake_all(state);
+        true
+    }
+
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.0.read()
+    }
+
+    fn subscribe(&self) -> Receiver<T> {
+        Receiver::new(&self.0, None)
+    }
+}
+
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Self {
+        lock(&self.0.state).senders += 1;
+        Self(self.0.clone())
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0.state);
+        state.senders -= 1;
+        if state.senders == 0 {
+            wake_all(state);
+        }
+    }
+}
+
+impl<T> Receiver<T> {
+    /// `None` has seen the present value.
+    fn new(shared: &Arc<Shared<T>>, seen: Option<u64>) -> Self {
+        let mut state = lock(&shared.state);
+        state.receivers += 1;
+        state.numbered += 1;
+        Self { shared: shared.clone(), number: state.numbered, seen: seen.unwrap_or(state.version) }
+    }
+
+    fn poll_changed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
+        let mut state = lock(&self.shared.state);
+        if state.version == self.seen && state.senders > 0 {
+            match state.waiting.iter_mut().find(|(number, _)| *number == self.number) {
+                Some((_, waker)) => waker.clone_from(context.waker()),
+                None => state.waiting.push((self.number, context.waker().clone())),
+            }
+            return Poll::Pending;
+        }
+        ready!(spend_budget(context));
+        let has_changed = std::mem::replace(&mut self.seen, state.version) != state.version;
+        Poll::Ready(if has_changed { Ok(()) } else { Err(RecvError(())) })
+    }
+}
+
+impl<T: Send + Sync> WatchReceiver<Latest, T> for Receiver<T> {
+    fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
+        poll_fn(|context| self.poll_changed(context))
+    }
+
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.shared.read()
+    }
+
+    fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
+        let value = self.shared.read();
+        self.seen = lock(&self.shared.state).version;
+        value
+    }
+}
+
+impl<T> Clone for Receiver<T> {
+    fn clone(&self) -> Self {
+        Self::new(&self.shared, Some(self.seen))
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.shared.state);
+        state.receivers -= 1;
+        state.waiting.retain(|(number, _)| *number != self.number);
+    }
+}
