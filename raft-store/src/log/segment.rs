@@ -18,9 +18,9 @@ use super::spans::{FrameRange, Span};
 use super::{Op, Record, damaged};
 
 const PREFIX: &str = "segment-";
-/// The size of the writes that fill a new file. The kernel caches a file in units up to the size of its writes, and visits
-/// every block of a unit when a frame changes one.
-const ZEROS_BYTES: usize = 32 << 10;
+/// The size of the writes that fill a new file. The kernel caches a file in units up to the size of its writes. When a frame
+/// changes one block, the whole unit counts as written, and some file systems write it.
+const ZEROS_BYTES: usize = BLOCK_BYTES;
 
 /// An open segment.
 pub(super) struct Segment {
@@ -116,6 +116,8 @@ impl Segment {
     pub(super) fn open(dir: &Path, number: u64) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(path(dir, number))?;
         file.sync_all()?;
+        // Reading ahead would cache the file in large units. Without the advice, only more is written.
+        let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random);
         let bytes = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
         Ok(Self { number, file, bytes, offset: 0, direct: None })
     }

@@ -110,7 +110,10 @@ impl Generation {
 
     /// Adds the records after `known`, which is the end of the extent so far, and makes them durable.
     pub(super) fn append(&self, known: Revision, records: &[RecentChange], extent: Extent) -> io::Result<()> {
-        remove_after(&*self.tree()?, known)?;
+        let has_removed = remove_after(&*self.tree()?, known)?;
+        if records.is_empty() && !has_removed {
+            return self.write_extent(extent);
+        }
         self.insert(records)?;
         self.commit(extent)
     }
@@ -154,9 +157,16 @@ impl Generation {
     }
 
     fn write_extent(&self, Extent { from, until }: Extent) -> io::Result<()> {
+        let text = format!("3 {} {} {} {}\n", from.revision, from.time_us, until.revision, until.time_us);
+        // A disk writes a sector completely or not at all. A new file would cost a dozen blocks of metadata.
+        if let Ok(mut file) = File::options().write(true).open(self.dir.join(EXTENT))
+            && file.metadata()?.len() == text.len() as u64
+        {
+            file.write_all(text.as_bytes())?;
+            return file.sync_data();
+        }
         let unfinished = self.dir.join("extent.new");
         let mut file = File::create(&unfinished)?;
-        let text = format!("3 {} {} {} {}\n", from.revision, from.time_us, until.revision, until.time_us);
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(unfinished, self.dir.join(EXTENT))
@@ -263,13 +273,16 @@ pub(super) fn decompress(chunk: Vec<u8>) -> io::Result<Vec<u8>> {
 }
 
 /// Removes the chunks that an interrupted write has left. Its entries in the index stay true, because the same changes follow.
-fn remove_after(tree: &sled::Tree, known: Revision) -> io::Result<()> {
+/// Returns whether there were any.
+fn remove_after(tree: &sled::Tree, known: Revision) -> io::Result<bool> {
+    let mut has_removed = false;
     for (tag, at) in [(b'c', 1), (b't', 9)] {
         while let Some((key, _)) = tree.range([tag]..[tag + 1]).next_back().transpose()?
             && number(&key, at)? > known.0
         {
             tree.remove(key)?;
+            has_removed = true;
         }
     }
-    Ok(())
+    Ok(has_removed)
 }
