@@ -1,0 +1,43 @@
+//! The requests that the components of a server repeat for as long as it runs. Their events would be 120 MB a day in an idle
+//! cluster, so the default policy records only those that fail.
+
+use access::{UserInfo, groups, users};
+
+use crate::resources::request::info::RequestInfo;
+
+const COMPONENTS: [&str; 4] = [users::CONTROLLER_MANAGER, users::SCHEDULER, users::PROXY, users::APISERVER];
+
+/// Whether a request from the process of the server is such a one. Over the network, the same users may be stolen credentials.
+pub(super) fn is_routine(user: &UserInfo, info: &RequestInfo) -> bool {
+    let is_node = || user.groups.iter().any(|group| *group == groups::NODES);
+    let is_component = || COMPONENTS.contains(&&*user.name) || is_node();
+    match (&*info.verb, &*info.group, &*info.resource) {
+        _ if !info.subresource.is_empty() => false,
+        ("watch", _, _) | ("update", "coordination.k8s.io", "leases") => is_component(),
+        ("get", "", "nodes" | "configmaps") => is_node(),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_renewals_watches_and_polls_of_components_are_routine() {
+        let (node, scheduler) = (UserInfo::node("n"), UserInfo::authenticated(users::SCHEDULER, &[]));
+        let admin = UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]);
+        for (verb, group, resource, expected) in [
+            ("update", "coordination.k8s.io", "leases", [true, true, false]),
+            ("update", "example.com", "leases", [false; 3]),
+            ("delete", "coordination.k8s.io", "leases", [false; 3]),
+            ("watch", "", "pods", [true, true, false]),
+            ("get", "", "nodes", [true, false, false]),
+            ("get", "", "secrets", [false; 3]),
+            ("patch", "", "nodes", [false; 3]),
+        ] {
+            let info = RequestInfo::from(access::rbac::Attributes::resource(verb, group, resource));
+            assert_eq!([&node, &scheduler, &admin].map(|user| is_routine(user, &info)), expected, "{info:?}");
+        }
+    }
+}
