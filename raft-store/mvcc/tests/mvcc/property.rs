@@ -56,9 +56,12 @@ fn object() -> impl Strategy<Value = Object> {
             owners: owners.into_iter().collect(),
             metadata: 0..1,
             revision_at: 1,
-            // Half of them are long enough to be stored as edits.
-            bytes: format!(r#"{{"a":"{content}","b":"{}"}}"#, "x".repeat(usize::from(content % 2) * 512))
-                .into(),
+            // A quarter of them are long enough to be stored as edits.
+            bytes: format!(
+                r#"{{"a":"{content}","b":"{}"}}"#,
+                "x".repeat(usize::from(content % 4 == 0) * 512)
+            )
+            .into(),
         },
     )
 }

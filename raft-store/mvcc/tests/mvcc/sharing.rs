@@ -11,6 +11,8 @@ use proptest::prelude::*;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
+use crate::wire::{hex, unhex};
+
 pub fn raise(state: &mut State) {
     apply(state, CommandBody::RaiseFeatureLevel { level: FEATURE_LEVEL_MAX, membership: 0 });
 }
@@ -229,6 +231,26 @@ fn the_forms_of_the_hash_do_not_change() {
     raise(&mut state);
     assert_eq!(state.hash().to_string(), "b6ddd948330e762ca95a289a67dd7a37");
     assert_eq!(state.hashed_in(HashForm::Sha256).hash().to_bytes()[..], sha256[..]);
+}
+
+/// The file has the records of the version that introduced edits, and is never written again. Later versions may choose other edits.
+#[test]
+fn golden_records_with_edits_are_read() {
+    let mut state = raised();
+    let text = |own: &str| format!(r#"{{"a":"{own}","b":"{}","c":"{own}{own}"}}"#, noise(0, 512));
+    for (name, own) in [("a", "1"), ("b", "22"), ("c", ""), ("a", "333")] {
+        run(&mut state, Operation::Put(object(name, "o", text(own))));
+    }
+    run(&mut state, Operation::Delete(Key::new("pods", "default", "c")));
+    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mvcc/golden/edits.hex");
+    if std::env::var_os("UPDATE").is_some() && !path.exists() {
+        let records = Vec::from_iter(written(&state).iter().map(|record| hex(record)));
+        std::fs::write(&path, records.join("\n")).unwrap();
+    }
+    let golden = std::fs::read_to_string(path).unwrap();
+    let read =
+        restored(&state, &Vec::from_iter(golden.split("\n\n").map(|record| unhex(record).into()))).unwrap();
+    assert_same(&read, &state);
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn everything() -> Transaction {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     let mut lines = String::new();
     for line in bytes.chunks(40) {
         line.iter().for_each(|byte| write!(lines, "{byte:02x}").expect("a string grows"));
@@ -102,7 +102,7 @@ fn hex(bytes: &[u8]) -> String {
     lines
 }
 
-fn unhex(text: &str) -> Vec<u8> {
+pub fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u32> = text.chars().filter_map(|digit| digit.to_digit(16)).collect();
     digits.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).expect("two digits")).collect()
 }
