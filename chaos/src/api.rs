@@ -82,6 +82,17 @@ impl Api {
         self.power.run_until_cancelled(self.store.hand_over()).await.unwrap_or(false)
     }
 
+    /// Raises the feature level, and returns whether that is known to have happened.
+    pub async fn raise_feature_level(&self) -> bool {
+        matches!(self.power.run_until_cancelled(self.store.raise_feature_level()).await, Some(Ok(_)))
+    }
+
+    /// Once snapshots may contain edits, most objects are large enough to be stored as such.
+    fn transaction(&self, call: u32, write: &Write) -> raft_store::Transaction {
+        let padding = if self.store.has(raft_store::Feature::CompactState) { 400 } else { 0 };
+        translate::transaction(call, write, padding)
+    }
+
     pub fn store(&self) -> &Store {
         &self.store
     }
@@ -112,7 +123,7 @@ impl Api {
         match (answer, action, self.bug) {
             (Response::Unknown, _, Some(Bug::UnknownDenied)) => Response::NotAppended("stopped"),
             (Response::Unknown, Action::Write(write), Some(Bug::UnknownRepeated)) => {
-                self.repeat(translate::transaction(call, write));
+                self.repeat(self.transaction(call, write));
                 Response::Unknown
             }
             (answer, ..) => answer,
@@ -154,7 +165,7 @@ impl Api {
     }
 
     async fn write(&self, call: u32, write: &Write) -> Response {
-        let mut transaction = translate::transaction(call, write);
+        let mut transaction = self.transaction(call, write);
         match self.bug {
             Some(Bug::GuardsIgnored) => transaction.preconditions.clear(),
             Some(Bug::FenceIgnored) => transaction.fence = None,

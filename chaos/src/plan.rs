@@ -133,6 +133,8 @@ pub struct Plan {
     pub limits: Limits,
     /// The faults with their times, in order.
     pub faults: Vec<(u64, Fault)>,
+    /// When the feature level is raised from 0 to the highest one, if it is.
+    pub raise_ms: Option<u64>,
 }
 
 impl Plan {
@@ -149,6 +151,7 @@ impl Plan {
         let mut faults: Vec<(u64, Fault)> =
             (0..many).map(|_| (draw.within(50..=storm_ms), fault(&mut draw, members))).collect();
         faults.sort_by_key(|(at_ms, _)| *at_ms);
+        let mut raise = seed.named("raise", 0);
         Self {
             members,
             clients: draw.within(2..=4),
@@ -159,6 +162,7 @@ impl Plan {
             network_ms: draw.pick(&[1, 1, 3, 20]),
             limits: limits(&mut draw),
             faults,
+            raise_ms: raise.percent(70).then(|| raise.within(0..=storm_ms / 2)),
         }
     }
 }

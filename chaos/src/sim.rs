@@ -24,7 +24,7 @@ use crate::cluster::Cluster;
 use crate::nemesis;
 use crate::plan::Plan;
 use crate::seed::Stream;
-use crate::tally::Tally;
+use crate::tally::{MEMBERS, TIMES, Tally};
 use crate::trace::{Event, Recorder, Timed, count_events};
 use crate::types::{Action, RESOURCES, Response, Scope};
 use crate::watcher::{WatchStyle, Watcher};
@@ -154,6 +154,10 @@ async fn play(seed: Stream, plan: Arc<Plan>, bug: Option<Bug>) -> (Vec<Timed>, T
     let cluster = Cluster::new(&recorder, &plan, &seed, bug);
     cluster.start();
     let calm = CancellationToken::new();
+    // Deliberate bugs stay at level 0, whose snapshots they know how to forge.
+    if let Some(at_ms) = plan.raise_ms.filter(|_| bug.is_none()) {
+        tokio::spawn(calm.clone().run_until_cancelled_owned(raise(cluster.clone(), recorder.clone(), at_ms)));
+    }
     let world = World {
         cluster: cluster.clone(),
         recorder: recorder.clone(),
@@ -178,6 +182,19 @@ async fn play(seed: Stream, plan: Arc<Plan>, bug: Option<Bug>) -> (Vec<Timed>, T
     recorder.record(Event::Over);
     cluster.network().dismantle();
     recorder.take()
+}
+
+/// Raises the feature level from a time on, as soon as the faults allow it.
+async fn raise(cluster: Cluster, recorder: Recorder, at_ms: u64) {
+    sleep(Duration::from_millis(at_ms)).await;
+    loop {
+        if let Some((_, api)) = cluster.leader()
+            && api.raise_feature_level().await
+        {
+            return recorder.count(MEMBERS, "raised the feature level", TIMES);
+        }
+        sleep(AGREE_INTERVAL).await;
+    }
 }
 
 /// Starts one diligent watcher for each resource, and the fickle watchers.

@@ -19,9 +19,9 @@ fn attribute(resource: &str) -> &'static str {
     if resource == RESOURCES[0] { "status.phase" } else { "spec.nodeName" }
 }
 
-pub fn transaction(call: u32, write: &Write) -> Transaction {
+pub fn transaction(call: u32, write: &Write, padding: usize) -> Transaction {
     let operations = write.steps.iter().zip(0..).map(|(step, index)| match step {
-        Step::Put(key, content) => Operation::Put(object(key, Id { call, step: index }, content)),
+        Step::Put(key, content) => Operation::Put(object(key, Id { call, step: index }, content, padding)),
         Step::Delete(key) => Operation::Delete(store_key(key)),
     });
     Transaction {
@@ -38,8 +38,8 @@ pub fn store_key(key: &ObjectKey) -> Key {
 }
 
 /// The bytes of an object are its id and its uid, and padding that varies the size.
-fn object(key: &ObjectKey, id: Id, content: &Content) -> Object {
-    let padding = usize::try_from(id.call % 7).expect("small") * 40;
+fn object(key: &ObjectKey, id: Id, content: &Content, padding: usize) -> Object {
+    let padding = padding + usize::try_from(id.call % 7).expect("small") * 40;
     let bytes = format!("{id} {} {:padding$}", content.uid, "");
     Object {
         key: store_key(key),

@@ -53,7 +53,7 @@ fn missing(tally: &Tally) -> Vec<(&'static str, &'static str, &'static str)> {
         "member retired",
     ];
     let disks = ["committed", "no space", "sync failed", "cut by the power, torn", "log read"];
-    let members = ["booted", "began to lead", "admitted", "removed"];
+    let members = ["booted", "began to lead", "admitted", "removed", "raised the feature level"];
     let watches = ["resumed", "refused: history is forgotten", "power"];
     // Messages of a rare kind may not be duplicated in so few runs.
     let messages = ["append", "heartbeat", "vote", "snapshot", "read index", "propose"];
