@@ -20,6 +20,7 @@
 mod config_files;
 mod filters;
 mod handlers;
+mod polling;
 mod remote;
 mod resources;
 mod server;

@@ -21,7 +21,7 @@ pub fn query(raw: &str) -> Vec<(String, String)> {
 
 /// The target of a request line: verb, group, version, namespace, resource, name, subresource.
 pub fn request(method: &str, path: &str, raw_query: &str) -> [String; 7] {
-    let info = request::info::parse(method, path, &Query::parse(raw_query));
+    let info = request::info::parse(method, path, &Query::parse(raw_query)).attributes;
     [info.verb, info.group, info.version, info.namespace, info.resource, info.name, info.subresource]
 }
 

@@ -14,7 +14,7 @@ use access::tokens::Signer;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
-use http::header::{AUTHORIZATION, HeaderValue};
+use http::header::{AUTHORIZATION, HeaderValue, UPGRADE};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -133,6 +133,14 @@ impl Sessions {
         headers: &mut HeaderMap,
         now: Timestamp,
     ) -> Option<Arc<Session>> {
+        // Other tokens are long, so they are not read here.
+        let is_own = |value: &HeaderValue| {
+            let token = value.as_bytes().trim_ascii_start().get("Bearer ".len()..);
+            token.is_some_and(|token| token.starts_with(PREFIX.as_bytes()))
+        };
+        if !headers.get(AUTHORIZATION).is_some_and(is_own) && !headers.contains_key(UPGRADE) {
+            return None;
+        }
         let Ok(Bearer::Token(token)) = authn::bearer(headers) else { return None };
         let session = self.opened(TOKEN, token.strip_prefix(PREFIX)?.as_bytes(), now)?;
         if self.known().get(&session).is_some_and(|known| known.is_signed_out) {

@@ -6,19 +6,17 @@
 //! `k8s.io/apiserver/pkg/endpoints/filters`.
 
 use super::costs;
+use super::dispatch::{dispatch, other_server};
 use crate::filters::authentication::{self, Authenticated, ConnectionInfo, Origin, Proof};
 use crate::filters::bodies;
 use crate::filters::flow_control::{self, InitialSeats, RejectedRequest};
 use crate::filters::parties::party;
 use crate::filters::traces::Trace;
-use crate::handlers::admission;
 use crate::handlers::connect;
-use crate::handlers::discovery;
 use crate::handlers::endpoints;
 use crate::handlers::registry;
-use crate::handlers::registry::route::Route;
 use crate::handlers::transaction::InTransaction;
-use crate::remote::ApiService;
+use crate::polling::{before, in_box};
 use crate::resources::catalog::{Catalog, Kind, TranslationCache};
 use crate::resources::clock;
 use crate::resources::encoding::reply::{self, Reply};
@@ -35,15 +33,18 @@ use access::authn::Credentials;
 use access::rbac::{self, Attributes, Decision};
 use axum::body::Body;
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either};
 use http::header::{CACHE_CONTROL, CONNECTION, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Version};
 use hyper::upgrade::OnUpgrade;
 use raft_store::Term;
+use std::borrow::Cow;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
+use tokio::time::Instant;
 use tracing::Instrument as _;
 use uuid::Uuid;
 
@@ -71,66 +72,90 @@ pub(crate) fn boxed(
     origin: Origin,
     request: Request<Body>,
 ) -> BoxFuture<'static, Result<Reply, Infallible>> {
-    Box::pin(async move { Ok(answer(server, origin, request).await) })
+    in_box(|| answer(server, origin, None, request))
 }
 
 /// Answers a request of a connection. Only a write can compute for long without waiting.
 pub(super) fn from_network(
     server: Arc<State>,
     origin: Origin,
+    link: ConnectionInfo,
     request: Request<Body>,
-) -> BoxFuture<'static, Reply> {
+) -> impl Future<Output = Reply> + Send + use<> {
     let is_read = request.method() == Method::GET;
-    let answering = answer(server, origin, request).boxed();
+    let answering: BoxFuture<'static, _> = in_box(|| answer(server, origin, Some(link), request));
     if is_read {
-        return answering;
+        return Either::Left(answering.map(|Ok(reply)| reply));
     }
-    bodies::watched(answering)
-        .map(|reply| reply.unwrap_or_else(|| reply::failure(&context::panicked(), "")))
-        .boxed()
+    Either::Right(bodies::watched(answering).map(|answered| match answered {
+        Some(Ok(reply)) => reply,
+        None => reply::failure(&context::panicked(), ""),
+    }))
+}
+
+/// A request as it has arrived. The steps borrow it, because each future that owned it would hold a copy.
+struct Arrival {
+    origin: Origin,
+    /// `None` for a request of this process and for an item of a transaction.
+    link: Option<ConnectionInfo>,
+    parts: Parts,
+    /// What has not been read of the body.
+    body: Option<Body>,
 }
 
 /// Answers one request. Never fails: every failure is an answer.
-pub(crate) async fn answer(server: Arc<State>, origin: Origin, request: Request<Body>) -> Reply {
+async fn answer(
+    server: Arc<State>,
+    origin: Origin,
+    link: Option<ConnectionInfo>,
+    request: Request<Body>,
+) -> Result<Reply, Infallible> {
     let (parts, body) = request.into_parts();
-    let (version, mut body) = (parts.version, Some(body));
-    let mut reply = recorded(server, origin, parts, &mut body).await;
+    let version = parts.version;
+    let mut arrival = Arrival { origin, link, parts, body: Some(body) };
+    let mut reply = recorded(&server, &mut arrival).await;
     // HTTP/1 cannot skip the rest of a body, so the client must not send another request.
-    if !bodies::drain(body.unwrap_or_default()).await && version < Version::HTTP_2 {
+    if let Some(body) = arrival.body.take().filter(|body| !http_body::Body::is_end_stream(body))
+        && !Box::pin(bodies::drain(body)).await
+        && version < Version::HTTP_2
+    {
         reply.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
     }
-    reply
+    Ok(reply)
 }
 
-/// Answers a request and records it. What it does not read of the body stays in `body`.
-async fn recorded(server: Arc<State>, origin: Origin, parts: Parts, body: &mut Option<Body>) -> Reply {
-    let mut audit_id = audit_id(&server, &parts.headers);
-    let accept = context::accept(&parts.headers);
+/// Answers a request and records it.
+async fn recorded(server: &Arc<State>, arrival: &mut Arrival) -> Reply {
+    let mut audit_id = audit_id(server, &arrival.parts.headers);
+    let accept = context::accept(&arrival.parts.headers);
     let warnings = Warnings::default();
     let mut record = Record::new(server.clone(), audit_id.clone());
-    let uri = parts.uri.clone();
-    if let Some(page) = own_page(&server, &parts, &origin) {
-        return Box::pin(answer_own(page, parts, origin, record)).await;
+    let uri = arrival.parts.uri.clone();
+    let path = uri.path();
+    if let Some(page) = own_page(server, arrival) {
+        return Box::pin(answer_own(page, arrival, record)).await;
     }
-    match panics::contained("request", uri.path(), endpoints::web::page(&server, &parts, origin.peer)).await {
-        Some(None) => {}
-        page => return page.flatten().unwrap_or_else(|| reply::failure(&context::panicked(), "")),
+    if path.starts_with("/ui") {
+        let page = Box::pin(endpoints::web::page(server, &arrival.parts, arrival.origin.peer));
+        match panics::contained("request", path, page).await {
+            Some(None) => {}
+            page => return page.flatten().unwrap_or_else(|| reply::failure(&context::panicked(), "")),
+        }
     }
     // Log lines written while the request is answered name it, without the query, in which a client may have put a token. The
     // span costs nothing unless debug logs are enabled.
-    let span =
-        tracing::debug_span!("request", method = %parts.method, path = uri.path(), audit_id = ?audit_id);
-    let checked =
-        checked(server, origin, parts, body, &mut record, warnings.clone()).instrument(span.clone());
-    let inside = panics::contained("request", uri.path(), checked).await;
+    let span = tracing::debug_span!("request", method = %arrival.parts.method, path, audit_id = ?audit_id);
+    let inside = {
+        let checked = pin!(checked(server, arrival, &mut record, &accept, &warnings));
+        panics::contained("request", path, checked.instrument(span.clone())).await
+    };
     let panicked = inside.is_none();
-    let inside = inside.unwrap_or_else(|| Err(context::panicked()));
-    let (mut reply, failure) = match inside {
+    let (mut reply, failure) = match inside.unwrap_or_else(|| Err(context::panicked())) {
         Ok(reply) => (reply, None),
-        Err(error) => (reply::failure(&error, accept.to_str().unwrap_or_default()), Some(error.status())),
+        Err(error) => (reply::failure(&error, &accept), Some(error.status())),
     };
     let headers = reply.headers_mut();
-    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
+    headers.entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-cache, private") });
     // Different in every answer, so HTTP/2 must not keep it in the table that compresses repeated headers.
     audit_id.set_sensitive(true);
     headers.insert(AUDIT_ID.clone(), audit_id);
@@ -140,27 +165,35 @@ async fn recorded(server: Arc<State>, origin: Origin, parts: Parts, body: &mut O
         }
     }
     span.in_scope(|| tracing::debug!(code = reply.status().as_u16(), "answered"));
-    let finished = panics::contained("request", uri.path(), record.finish(reply, failure, panicked)).await;
-    finished.unwrap_or_else(|| reply::failure(&context::panicked(), ""))
+    let finishing = pin!(record.finish(reply, failure, panicked));
+    panics::contained("request", path, finishing)
+        .await
+        .unwrap_or_else(|| reply::failure(&context::panicked(), ""))
 }
 
 /// A page of the program around this server, or the path of tunnels, with the user that it has found. It is looked for before
 /// the axum router of the other pages, because no step of the chain applies to it; the comparison of the prefix is all that
 /// it costs other requests.
-fn own_page(server: &Arc<State>, parts: &Parts, origin: &Origin) -> Option<OwnPage> {
+fn own_page(server: &Arc<State>, Arrival { origin, link, parts, .. }: &mut Arrival) -> Option<OwnPage> {
     parts.uri.path().strip_prefix(OWN_PAGES)?;
-    connect::tunnel::page(server, parts, origin).or_else(|| connect::scheduling::page(server, parts)).or_else(
-        || {
+    if let Some(link) = link {
+        parts.extensions.insert(link.clone());
+    }
+    let page = connect::tunnel::page(server, parts, origin)
+        .or_else(|| connect::scheduling::page(server, parts))
+        .or_else(|| {
             let page = server.config.own_pages.as_ref()?(parts, origin.peer)?;
             Some(page.map(|OwnPageResponse { status, text, user }| (reply::text(status, text), user)).boxed())
-        },
-    )
+        });
+    parts.extensions.remove::<ConnectionInfo>();
+    page
 }
 
 type OwnPage = BoxFuture<'static, (Reply, Option<UserInfo>)>;
 
 /// Answers with such a page, and records the request in the audit log.
-async fn answer_own(page: OwnPage, parts: Parts, origin: Origin, mut record: Record) -> Reply {
+async fn answer_own(page: OwnPage, arrival: &mut Arrival, mut record: Box<Record>) -> Reply {
+    let Arrival { origin, parts, .. } = arrival;
     let answer = panics::contained("request", parts.uri.path(), page).await;
     let panicked = answer.is_none();
     let (reply, user) = answer.unwrap_or_else(|| (reply::failure(&context::panicked(), ""), None));
@@ -183,73 +216,72 @@ fn audit_id(server: &State, headers: &HeaderMap) -> HeaderValue {
 }
 
 async fn checked(
-    server: Arc<State>,
-    mut origin: Origin,
-    mut parts: Parts,
-    body: &mut Option<Body>,
+    server: &Arc<State>,
+    Arrival { origin, link, parts, body }: &mut Arrival,
     record: &mut Record,
-    warnings: Warnings,
+    accept: &Arc<str>,
+    warnings: &Warnings,
 ) -> ApiResult<Reply> {
-    let Some(path) = query::decode(parts.uri.path(), false) else {
-        return Ok(reply::text(400, "400 Bad Request"));
+    let query = Query::parse(parts.uri.query().unwrap_or_default());
+    let info = match query::decode(parts.uri.path(), false) {
+        Some(path) => Arc::new(info::parse(parts.method.as_str(), &path, &query)),
+        None => return Ok(reply::text(400, "400 Bad Request")),
     };
     let trace = server.config.collector.as_ref().and_then(|_| Trace::of(&parts.headers, &server.seams));
-    let query = Query::parse(parts.uri.query().unwrap_or_default());
-    let info = Arc::new(info::parse(parts.method.as_str(), &path, &query));
-    let epoch = super::epochs::enter(&server, &origin, &parts).await?;
-    let catalog = crate::handlers::custom::current(&server, &info).await;
+    let epoch = super::epochs::enter(server, origin, parts).await?;
+    let catalog = crate::handlers::custom::current(server, &info).await;
     let kind = catalog.find(&info.group, &info.version, &info.resource).cloned();
     record.is_about(&info, kind.as_ref(), &query);
     let limit = deadline(&query, info.is_long_running())?;
 
-    warn_of_spaces(&parts.headers, &warnings);
+    warn_of_spaces(&parts.headers, warnings);
     let (span, now) = (trace.as_ref().map(|trace| trace.span("authenticate")), clock::now(&server.seams));
     // The token of a session that has ended stays in the request, and no authenticator accepts it.
     let visit = server.sessions.resume(&mut origin.caller, &mut parts.headers, now);
-    let (user, proof) = authenticate(&server, &catalog, &origin, &parts.headers, &path, &warnings).await;
+    let credentials = Credentials { certificate: None, headers: &parts.headers, path: &info.path };
+    let (user, proof) = authenticate(server, &catalog, origin, credentials, now, warnings).await;
     drop(span);
-    let claimed = user.as_ref().map_or_else(|_| Arc::default(), Arc::clone);
+    let claimed = user.as_ref().map_or_else(|_| Cow::Owned(Arc::default()), Cow::Borrowed);
     record.set_user(&claimed, &info, &parts.uri, &parts.headers, origin.peer);
-    let (user, link) = (user?, parts.extensions.remove::<ConnectionInfo>());
+    let (user, link) = (user?, link.take());
     link.iter().for_each(|link| bind(link, &user, visit.as_deref(), now));
-    record.connection = link.as_ref().map(|link| link.connection.clone());
-    may_answer(&server, &info, &query)?;
-    super::notice::announce(&server, &origin, &info, &warnings)?;
+    let expiry = link.as_ref().and_then(|link| link.expiry);
+    record.connection = link.map(|link| link.connection);
+    may_answer(server, &info, &query)?;
+    super::notice::announce(server, origin, &info, warnings)?;
     let headers = std::mem::take(&mut parts.headers);
-    let upgrade = registry::socket::is_asked(&headers).then(|| parts.extensions.get::<OnUpgrade>().cloned());
-    let context = Context {
-        server,
+    let upgrade =
+        parts.extensions.get::<OnUpgrade>().filter(|_| registry::socket::is_asked(&headers)).cloned();
+    let mut context = Context {
+        server: server.clone(),
         catalog,
         method: parts.method.clone(),
         info,
         query,
-        accept: context::accept(&headers),
+        accept: accept.clone(),
+        content_type: context::content_type(&headers),
         headers,
-        sender: Sender {
-            user: Some(user.clone()),
-            peer: origin.peer,
-            expiry: link.and_then(|link| link.expiry),
-            proof,
-        },
+        sender: Sender { user: Some(user.clone()), peer: origin.peer, expiry, proof },
         user,
         fence: parts.extensions.get::<Fence>().map(|fence| Term(fence.0)),
         epoch,
-        upgrade: upgrade.flatten(),
+        upgrade,
         initial_seats: None,
         memory: None,
         scan_budget: None,
-        warnings,
+        warnings: warnings.clone(),
         annotations: Annotations::default(),
         translated: TranslationCache::default(),
         empties: SentEmpty::default(),
         sent: OnceLock::new(),
+        created: OnceLock::new(),
         audit_id: record.audit_id().clone(),
         visit,
         staging: parts.extensions.get::<InTransaction>().map(|part| part.0.clone()),
         trace,
         now,
     };
-    admitted(context, kind.as_ref(), limit, parts, body, record).await
+    admitted(&mut context, kind.as_ref(), limit, parts, body, record).await
 }
 
 /// Counts a connection against its user, and ends it with the session, which also ends the streams of the session.
@@ -270,10 +302,10 @@ fn bind(
 
 /// The steps after authentication.
 async fn admitted(
-    mut context: Context,
+    context: &mut Context,
     kind: Option<&Arc<Kind>>,
     limit: Option<Duration>,
-    mut parts: Parts,
+    parts: &mut Parts,
     body: &mut Option<Body>,
     record: &mut Record,
 ) -> ApiResult<Reply> {
@@ -282,54 +314,46 @@ async fn admitted(
     }
     context.trace.iter().for_each(|trace| record.set_trace(trace, &context.info, &context.user));
     if let Some(wanted) = authentication::wanted(&context.headers)? {
-        Box::pin(impersonate(&mut context, &wanted)).await?;
+        Box::pin(impersonate(context, &wanted)).await?;
         record.set_impersonated(&context.user);
     }
     record.share = context.share();
     if let Some(connection) = record.connection.clone() {
-        let shape = costs::shape(&context, &parts, body.as_ref(), other_server(&context).is_some());
+        let shape = costs::shape(context, parts, body.as_ref(), || other_server(context).is_some());
         context.memory = Some(context.server.bodies.open.add(party(&context.user), connection, &shape)?);
         record.memory.clone_from(&context.memory);
     }
-    if takes_seats(&context)
-        && let Err(RejectedRequest { flows, retry_after }) =
-            take_seats(&mut context, kind, limit, record).await
+    if takes_seats(context)
+        && let Err(RejectedRequest { flows, retry_after }) = take_seats(context, kind, limit, record).await
     {
         flows.iter().for_each(|flows| context.server.metrics.activity.throttled.count(&[flows.level_name()]));
         record.set_flows(flows);
         record.set_refused();
         return Ok(reply::too_many(retry_after));
     }
-    authorize(&context, record).await?;
+    authorize(context, record).await?;
     // A backup or a restore has no time limit.
-    if let Some(operation) = endpoints::operation(&context, &mut parts) {
+    if let Some(operation) = endpoints::operation(context, parts) {
         return operation.await;
     }
     if context.staging.is_some() {
         context.annotations.add(vec![(STAGED.to_owned(), "true".to_owned())]);
     }
-    let outcome = in_time(limit, dispatch(&context, kind, parts, body, record)).await;
+    let outcome = {
+        let serving = pin!(dispatch(context, kind, parts, body, record));
+        match limit {
+            None => serving.await,
+            Some(limit) => before(Instant::now() + limit, serving).await.unwrap_or_else(|| {
+                Err(ApiError::Timeout("request did not complete within the allotted timeout".into()))
+            }),
+        }
+    };
     record.set_annotations(context.annotations.take());
-    record.set_sent_object(context.sent.into_inner());
+    record.set_object(context.sent.take(), context.created.take().filter(|_| outcome.is_ok()));
     if let (Ok(reply), &Method::GET, Some(_)) = (&outcome, &context.method, limit) {
         context.server.bodies.check_response(&record.share, reply.body())?;
     }
     outcome
-}
-
-/// Ends a request that exceeds its time limit. The future is boxed, so that handlers for rare requests do not enlarge the
-/// future of every request.
-async fn in_time(
-    limit: Option<Duration>,
-    served: impl Future<Output = ApiResult<Reply>> + Send,
-) -> ApiResult<Reply> {
-    let served = served.boxed();
-    match limit {
-        None => served.await,
-        Some(limit) => tokio::time::timeout(limit, served).await.unwrap_or_else(|_| {
-            Err(ApiError::Timeout("request did not complete within the allotted timeout".into()))
-        }),
-    }
 }
 
 /// Returns the user before impersonation. Records the use of a token that is stored in a Secret.
@@ -337,13 +361,11 @@ async fn authenticate(
     server: &Arc<State>,
     catalog: &Catalog,
     origin: &Origin,
-    headers: &HeaderMap,
-    path: &str,
+    credentials: Credentials<'_>,
+    now: jiff::Timestamp,
     warnings: &Warnings,
 ) -> (ApiResult<Arc<UserInfo>>, Proof) {
-    let credentials = Credentials { certificate: None, headers, path };
     let stored = authentication::TokenObjects { store: &server.store, codec: &server.codec, catalog };
-    let now = clock::now(&server.seams);
     let Authenticated { user, secret, proof } =
         server.identities.authenticate(origin, credentials, now, stored).await;
     // Boxed, so that this rare case does not enlarge the future of every request.
@@ -385,8 +407,7 @@ async fn take_seats(
     limit: Option<Duration>,
     record: &mut Record,
 ) -> Result<(), RejectedRequest> {
-    let server = context.server.clone();
-    let _span = context.span("wait for a seat");
+    let (server, _span) = (&context.server, context.span("wait for a seat"));
     if context.fence.is_some() && context.method != Method::GET && context.info.resource != "leases" {
         server.flow.yield_to_leases().await;
     }
@@ -446,9 +467,9 @@ fn escaped(mut refusal: rbac::Forbidden) -> ApiError {
 
 /// Warns about a token after two blanks, which is ignored.
 fn warn_of_spaces(headers: &HeaderMap, warnings: &Warnings) {
-    let value =
-        headers.get(http::header::AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    if value.trim_start().get(..8).is_some_and(|start| start.eq_ignore_ascii_case("bearer  ")) {
+    let Some(value) = headers.get(http::header::AUTHORIZATION) else { return };
+    let start = value.as_bytes().trim_ascii_start().get(..8);
+    if start.is_some_and(|start| start.eq_ignore_ascii_case(b"bearer  ")) && value.to_str().is_ok() {
         warnings.add(
             "the provided Authorization header contains extra space before the bearer token, and is ignored",
         );
@@ -479,90 +500,14 @@ fn deadline(query: &Query, long_running: bool) -> ApiResult<Option<Duration>> {
 }
 
 /// The attributes of a request for authorization.
-fn attributes(context: &Context) -> Attributes {
+fn attributes(context: &Context) -> Cow<'_, Attributes> {
     let info = &context.info;
-    if !info.is_resource {
-        return Attributes::path(&info.verb, &info.path);
+    if !info.is_resource || !matches!(info.verb.as_str(), "list" | "watch" | "deletecollection") {
+        return Cow::Borrowed(&info.attributes);
     }
-    let selectors = matches!(info.verb.as_str(), "list" | "watch" | "deletecollection");
-    let read = |key: &str, parse: fn(&str) -> Option<Vec<rbac::Requirement>>| {
-        if selectors { parse(context.query.text(key)).unwrap_or_default() } else { Vec::new() }
-    };
-    Attributes {
-        verb: info.verb.clone(),
-        is_resource: true,
-        namespace: info.namespace.clone(),
-        group: info.group.clone(),
-        version: info.version.clone(),
-        resource: info.resource.clone(),
-        subresource: info.subresource.clone(),
-        name: info.name.clone(),
-        path: info.path.clone(),
-        fields: read("fieldSelector", rbac::parse_fields),
-        labels: read("labelSelector", rbac::parse_labels),
-    }
-}
-
-/// The server that answers for the group version in the path, or for its OpenAPI document, if it is another one.
-fn other_server(context: &Context) -> Option<Arc<ApiService>> {
-    let registered = context.server.registered.load();
-    let path = context.info.path.as_str();
-    registered.remote(path.strip_prefix("/openapi/v3").unwrap_or(path)).cloned()
-}
-
-/// Passes the request to the handler of its path.
-async fn dispatch(
-    context: &Context,
-    kind: Option<&Arc<Kind>>,
-    mut parts: Parts,
-    body: &mut Option<Body>,
-    record: &mut Record,
-) -> ApiResult<Reply> {
-    let (info, _span) = (&context.info, context.span("answer"));
-    if let Some(service) = other_server(context) {
-        parts.headers = connect::without_credentials(context);
-        let request = Request::from_parts(parts, body.take().unwrap_or_default());
-        return Ok(connect::aggregated::serve(context, &service, request).boxed().await);
-    }
-    if endpoints::name(context).is_some() {
-        return endpoints::serve(context, body.get_or_insert_default()).boxed().await;
-    }
-    // Only pages that are no resource go through an axum router. The request info already says which resource a path names;
-    // a router would match the path again and box two more futures for every request.
-    if !info.is_resource {
-        return discovery::serve(context).await;
-    }
-    let Some(kind) = kind else {
-        if info.group == connect::usage::GROUP && connect::usage::is_served(context) {
-            return connect::usage::serve(context).boxed().await;
-        }
-        return Err(if context.catalog.has_built_in_group(&info.group) {
-            ApiError::NoSuchResource
-        } else {
-            ApiError::NoSuchPage
-        });
-    };
-    let route = registry::route::find(kind, context)?;
-    if let Route::Connect(stream) = route {
-        admission::ask_to_connect(context, kind).boxed().await?;
-        parts.headers = connect::without_credentials(context);
-        let request = Request::from_parts(parts, body.take().unwrap_or_default());
-        return connect::serve(context, stream, request, &mut record.node_stream).boxed().await;
-    }
-    let bodies = &context.server.bodies;
-    let bytes = bodies.receive(&mut record.share, body.get_or_insert_default(), bodies::BYTES_MAX).await?;
-    bodies.admit(&mut record.share, costs::weigh(context, kind, &bytes)).await?;
-    if costs::is_converted(context, kind) || context.query.has_long_selectors() {
-        record.share.set_heavy();
-    } else if info.verb != "get" {
-        record.share.measure(kind.id);
-    }
-    record.sends(kind, context.content_type(), &bytes);
-    let serving = async {
-        match route {
-            Route::Resource(target) => registry::serve(context, kind, target, bytes).await,
-            _ => registry::reviews::serve(context, kind, bytes).boxed().await,
-        }
-    };
-    bodies.run(&record.share, serving).await
+    Cow::Owned(Attributes {
+        fields: rbac::parse_fields(context.query.text("fieldSelector")).unwrap_or_default(),
+        labels: rbac::parse_labels(context.query.text("labelSelector")).unwrap_or_default(),
+        ..info.attributes.clone()
+    })
 }

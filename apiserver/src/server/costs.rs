@@ -19,20 +19,21 @@ pub(super) fn shape(
     context: &Context,
     parts: &Parts,
     body: Option<&Body>,
-    is_aggregated: bool,
+    is_aggregated: impl FnOnce() -> bool,
 ) -> RequestShape {
     let headers =
         context.headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_BYTES);
     let target_bytes = parts.uri.path_and_query().map_or(0, |target| target.as_str().len());
     let unread = body.filter(|body| parts.version == Version::HTTP_2 && !body.is_end_stream());
     let buffered = unread.map_or(0, |body| body.size_hint().upper().unwrap_or(u64::MAX).min(WINDOW_BYTES));
-    let is_own_watch = context.info.verb == "watch" && context.info.subresource.is_empty() && !is_aggregated;
+    let is_own_watch =
+        context.info.verb == "watch" && context.info.subresource.is_empty() && !is_aggregated();
     RequestShape {
         head_bytes: headers.sum::<usize>() + target_bytes + context.query.pairs().len() * HEADER_BYTES,
         buffered_bytes: usize::try_from(buffered).unwrap_or_default(),
         is_forwarded: context.info.is_long_running() && !is_own_watch,
-        upgrades: context.headers.contains_key(UPGRADE)
-            && matches!(&*context.info.subresource, "exec" | "attach" | "portforward"),
+        upgrades: matches!(&*context.info.subresource, "exec" | "attach" | "portforward")
+            && context.headers.contains_key(UPGRADE),
     }
 }
 
@@ -43,11 +44,14 @@ pub(super) fn is_converted(context: &Context, kind: &Kind) -> bool {
         let stored = view.find(&kind.stored_as, context.namespace(), &context.info.path_name);
         stored.is_some_and(|entry| entry.object.bytes.len() > bodies::PASS_BYTES_MAX)
     };
+    // Looking for a letter of each word costs a tenth of the search for it.
+    let names_conversion = |accept: &str| {
+        memchr::memchr2(b'y', b'=', accept.as_bytes()).is_some()
+            && (accept.contains("yaml") || accept.contains("as=Table"))
+    };
     matches!(&*context.info.verb, "get" | "list")
         && context.query.first("history").is_none()
-        && (context.accept().contains("yaml")
-            || context.accept().contains("as=Table")
-            || context.wants_pretty())
+        && (names_conversion(context.accept()) || context.wants_pretty())
         && (context.info.verb == "list" || is_large())
 }
 
@@ -55,6 +59,9 @@ pub(super) fn is_converted(context: &Context, kind: &Kind) -> bool {
 pub(super) fn weigh(context: &Context, kind: &Kind, body: &[u8]) -> usize {
     if context.method == Method::GET && body.is_empty() {
         return 0;
+    }
+    if context.info.path_name.is_empty() && context.info.verb != "deletecollection" {
+        return bodies::pass(body.len(), || weight::of_body(context.content_type(), body));
     }
     let view = context.server.store.view();
     let stored = match &*context.info.verb {

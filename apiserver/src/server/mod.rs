@@ -10,6 +10,7 @@ mod background;
 mod census;
 pub(crate) mod chain;
 mod costs;
+mod dispatch;
 mod encoding;
 mod epochs;
 #[cfg(test)]
@@ -284,7 +285,7 @@ async fn converse(
         is_server: !matches!(caller, Caller::Known(_)) && is_of_server(&server, chain),
     };
     let stopping = server.stopping.clone();
-    let answer = move |mut request: http::Request<hyper::body::Incoming>| {
+    let answer = move |request: http::Request<hyper::body::Incoming>| {
         following.iter().for_each(|following| following.request(request.uri().path()));
         let mut origin = Origin { caller: caller.clone(), peer: Some(peer) };
         if let Some(expiry) = link.expiry {
@@ -295,8 +296,7 @@ async fn converse(
                 origin.caller = Caller::Unreadable;
             }
         }
-        request.extensions_mut().insert(link.clone());
-        chain::from_network(server.clone(), origin, request.map(Body::new))
+        chain::from_network(server.clone(), origin, link.clone(), request.map(Body::new))
             .map(|reply| values::http_date::dated(reply, Timestamp::now()))
     };
     listener::serve(stream, &connection, LIMITS, &stopping, answer).await;

@@ -192,7 +192,7 @@ async fn a_token_is_verified_without_a_decode() {
         let header = format!("Bearer {}", token.as_str().expect("a token"));
         let request = request.header("authorization", header).body(Body::empty()).expect("a request");
         let origin = Origin { caller: Caller::Unknown, peer: None };
-        chain::answer(server.0.inner.clone(), origin, request).await.status()
+        chain::boxed(server.0.inner.clone(), origin, request).await.expect("never fails").status()
     };
     // The user is authenticated, but has no permission.
     assert_eq!(ask().await, 403);
@@ -243,7 +243,9 @@ async fn the_permissions_of_a_node_follow_its_pods_and_read_no_others() {
     let before = decodes();
     assert!(before < 20, "{before}");
     create("c", "one").await;
-    assert_eq!((&*readable("one").await, decodes()), ("abc", before + 1));
+    assert_eq!(decodes(), before, "a write decodes no pod");
+    // Each pod has a container with the name of the last Secret.
+    assert_eq!((&*readable("one").await, decodes()), ("abc", before + 1 + 1 + 3));
     delete("a").await;
     create("a", "two").await;
     assert_eq!([readable("one").await, readable("two").await], ["bc", "a"]);

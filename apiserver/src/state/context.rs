@@ -9,7 +9,7 @@ use crate::filters::scans::{ScanBudget, Scanner};
 use crate::filters::traces::{Span, Trace};
 use crate::resources::catalog::{Catalog, Kind, TranslationCache};
 use crate::resources::clock;
-use crate::resources::encoding::negotiate::{self, Accepted, Offer};
+use crate::resources::encoding::negotiate::{self, Accepted, Format, Offer};
 use crate::resources::encoding::reply::{self, Reply};
 use crate::resources::request::info::RequestInfo;
 use crate::resources::request::query::Query;
@@ -30,6 +30,7 @@ use jiff::Timestamp;
 use mvcc::View;
 use raft_store::{Epoch, Term};
 use schema::Tree;
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -60,6 +61,8 @@ pub(crate) struct Warnings(Arc<Mutex<Vec<String>>>);
 const WARNING_CHARS_MAX: usize = 4096;
 /// Characters of the name of a user or a client that the log keeps with each write.
 const ORIGIN_CHARS_MAX: usize = 256;
+/// Characters of a field manager, as in upstream.
+const MANAGER_CHARS_MAX: usize = 128;
 /// Characters of a warning that is cut short.
 const WARNING_SHORT: usize = 256;
 
@@ -77,6 +80,9 @@ impl Warnings {
     /// Removes all warnings and returns them as header values.
     pub(crate) fn headers(&self) -> Vec<String> {
         let list = std::mem::take(&mut *self.0.lock().expect("no panic while the lock is held"));
+        if list.is_empty() {
+            return list;
+        }
         let long = list.iter().map(|text| text.chars().count()).sum::<usize>() > WARNING_CHARS_MAX;
         list.iter()
             .map(|text| if long { text.chars().take(WARNING_SHORT).collect() } else { text.clone() })
@@ -96,6 +102,10 @@ impl Annotations {
             return;
         }
         let mut list = self.0.lock().expect("no panic while the lock is held");
+        if list.is_empty() && more.len() == 1 {
+            *list = more;
+            return;
+        }
         let mut keys: HashSet<String> = list.iter().map(|(key, _)| key.clone()).collect();
         list.extend(more.into_iter().filter(|(key, _)| keys.insert(key.clone())));
     }
@@ -118,7 +128,9 @@ pub(crate) struct Context {
     pub(crate) query: Query,
     pub(crate) headers: HeaderMap,
     /// The values of all `Accept` headers.
-    pub(crate) accept: HeaderValue,
+    pub(crate) accept: Arc<str>,
+    /// The media type of the body.
+    pub(crate) content_type: Box<str>,
     /// The sender, or the user that it impersonates.
     pub(crate) user: Arc<UserInfo>,
     pub(crate) sender: Sender,
@@ -142,6 +154,8 @@ pub(crate) struct Context {
     pub(crate) empties: SentEmpty,
     /// Identity of the object in the body, once the body is read.
     pub(crate) sent: OnceLock<ObjectIdentity>,
+    /// The name of the object that the request has created, which its path does not contain.
+    pub(crate) created: OnceLock<Arc<str>>,
     pub(crate) audit_id: HeaderValue,
     /// The session of the web page that has sent the request.
     pub(crate) visit: Option<Arc<crate::filters::sessions::Session>>,
@@ -158,20 +172,36 @@ pub(crate) fn panicked() -> ApiError {
     ApiError::Internal("the request handler panicked; see the log of the API server".into())
 }
 
-/// Joins the values of all `Accept` headers. A single value is not copied.
-pub(crate) fn accept(headers: &HeaderMap) -> HeaderValue {
-    let mut values = headers.get_all(ACCEPT).iter().filter(|value| value.to_str().is_ok());
-    let (Some(first), others) = (values.next(), values) else { return HeaderValue::from_static("") };
-    let mut others = others.peekable();
-    if others.peek().is_none() {
-        return first.clone();
+/// Joins the values of all `Accept` headers.
+pub(crate) fn accept(headers: &HeaderMap) -> Arc<str> {
+    let mut values = headers.get_all(ACCEPT).into_iter().filter_map(|value| value.to_str().ok());
+    match (values.next(), values.next()) {
+        (None, _) => Arc::default(),
+        (Some(only), None) => only.into(),
+        (Some(first), Some(second)) => {
+            Vec::from_iter([first, second].into_iter().chain(values)).join(",").into()
+        }
     }
-    let mut joined = first.as_bytes().to_vec();
-    for other in others {
-        joined.push(b',');
-        joined.extend_from_slice(other.as_bytes());
-    }
-    HeaderValue::from_maybe_shared(joined).expect("header values joined by commas are valid")
+}
+
+pub(crate) fn content_type(headers: &HeaderMap) -> Box<str> {
+    headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default().into()
+}
+
+/// The name of the program in a user agent, without control characters.
+fn manager(agent: &[u8]) -> Cow<'_, str> {
+    let name = &agent[..memchr::memchr(b'/', agent).unwrap_or(agent.len())];
+    let is_plain =
+        |name: &&str| name.len() <= MANAGER_CHARS_MAX && name.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    let name: Cow<'_, str> = match str::from_utf8(name).ok().filter(is_plain) {
+        Some(name) => name.into(),
+        None => String::from_utf8_lossy(name)
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(MANAGER_CHARS_MAX)
+            .collect(),
+    };
+    if name.is_empty() { "unknown".into() } else { name }
 }
 
 impl Context {
@@ -184,7 +214,8 @@ impl Context {
             method: http::Method::POST,
             info: Arc::new(info),
             query: Query::default(),
-            accept: accept(&headers),
+            accept: Arc::default(),
+            content_type: Box::default(),
             headers,
             user: Arc::new(UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS])),
             sender: Sender::default(),
@@ -199,6 +230,7 @@ impl Context {
             translated: TranslationCache::default(),
             empties: SentEmpty::default(),
             sent: OnceLock::new(),
+            created: OnceLock::new(),
             audit_id: HeaderValue::from_static(""),
             visit: None,
             staging: None,
@@ -213,7 +245,7 @@ impl Context {
 
     /// The values of all `Accept` headers.
     pub(crate) fn accept(&self) -> &str {
-        self.accept.to_str().unwrap_or_default()
+        &self.accept
     }
 
     /// The signing key of service account tokens. It is generated while the server starts; a request waits for it.
@@ -284,7 +316,8 @@ impl Context {
             false => info.path.rsplit('/').next().unwrap_or_default(),
         };
         let clipped = |text: &str| {
-            let end = text.char_indices().nth(ORIGIN_CHARS_MAX).map_or(text.len(), |(end, _)| end);
+            let beyond = (text.len() > ORIGIN_CHARS_MAX).then(|| text.char_indices().nth(ORIGIN_CHARS_MAX));
+            let end = beyond.flatten().map_or(text.len(), |(end, _)| end);
             Arc::from(&text[..end])
         };
         mvcc::Origin {
@@ -294,7 +327,7 @@ impl Context {
             request: if info.subresource.is_empty() {
                 verb.into()
             } else {
-                format!("{verb} {}", info.subresource).into()
+                [verb, " ", &info.subresource].concat().into()
             },
         }
     }
@@ -326,19 +359,12 @@ impl Context {
 
     /// The media type of the request body.
     pub(crate) fn content_type(&self) -> &str {
-        self.header(CONTENT_TYPE)
+        &self.content_type
     }
 
     /// The manager that is recorded in managedFields if the client names none.
-    pub(crate) fn user_agent_manager(&self) -> String {
-        let raw = self
-            .headers
-            .get(USER_AGENT)
-            .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
-            .unwrap_or_default();
-        let name: String =
-            raw.split('/').next().unwrap_or_default().chars().filter(|c| !c.is_control()).take(128).collect();
-        if name.is_empty() { "unknown".to_owned() } else { name }
+    pub(crate) fn user_agent_manager(&self) -> Cow<'_, str> {
+        manager(self.headers.get(USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default())
     }
 
     /// Whether the client accepts gzip.
@@ -359,11 +385,11 @@ impl Context {
 
     /// Negotiates the format of the response.
     pub(crate) fn negotiate(&self, offer: Offer) -> ApiResult<Accepted> {
-        let mut accepted = if self.accept().contains("protobuf") && self.is_about_custom() {
-            negotiate::negotiate_custom(self.accept(), offer)?
-        } else {
-            negotiate::negotiate(self.accept(), offer)?
-        };
+        let mut accepted = negotiate::negotiate(self.accept(), offer)?;
+        if accepted.format == Format::Protobuf && self.is_about_custom() && self.accept().contains("protobuf")
+        {
+            accepted = negotiate::negotiate_custom(self.accept(), offer)?;
+        }
         accepted.pretty |= self.wants_pretty();
         Ok(accepted)
     }
@@ -379,14 +405,24 @@ impl Context {
         if self.query.first("pretty").is_some() {
             return self.query.flag("pretty");
         }
-        let agent = self.header(USER_AGENT);
-        ["curl", "Wget", "Mozilla/5.0"].iter().any(|prefix| agent.starts_with(prefix))
+        let Some(agent) = self.headers.get(USER_AGENT) else { return false };
+        let name = agent.as_bytes();
+        (name.starts_with(b"curl") || name.starts_with(b"Wget") || name.starts_with(b"Mozilla/5.0"))
+            && agent.to_str().is_ok()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_manager_is_the_printable_start_of_the_user_agent() {
+        assert_eq!(manager(b"kubectl/v1.36 (linux/amd64)"), "kubectl");
+        assert_eq!(manager(b"a\tb \xc3\xa4\xc3/c"), "ab \u{e4}\u{fffd}");
+        assert_eq!([manager(b""), manager(b"\t/a")], ["unknown"; 2]);
+        assert_eq!([manager(&[b'a'; 128]).len(), manager(&[b'a'; 129]).len()], [128; 2]);
+    }
 
     #[test]
     fn many_warnings_are_cut_short_and_then_dropped() {

@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::FutureExt as _;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use http::{Request, Response};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::{Bytes, Incoming};
@@ -125,20 +126,28 @@ async fn supervise<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
     limits: Limits,
     stop: &CancellationToken,
 ) {
+    // The set polls these only after they were woken. Each takes a lock, and that of `stop` belongs to all connections.
+    let mut interruption = FuturesUnordered::from_iter([async {
+        tokio::select! {
+            biased;
+            () = activity.closing.cancelled() => false,
+            () = stop.cancelled() => true,
+            was_used = idleness(activity, limits) => was_used,
+        }
+    }]);
     let ending = async {
         tokio::select! {
             biased;
             ended = serving.as_mut() => return Some(ended),
-            () = stop.cancelled() => {}
-            was_used = idleness(activity, limits) => if !was_used { return None },
+            is_graceful = interruption.next() => if is_graceful != Some(true) { return None },
         }
         shut_down(serving.as_mut());
         tokio::select! {
             ended = serving => Some(ended),
-            () = lingering(activity) => None,
+            _ = Box::pin(activity.closing.run_until_cancelled(lingering(activity))) => None,
         }
     };
-    match activity.closing.run_until_cancelled(ending).await.flatten() {
+    match ending.await {
         // If the stream is still open, a tunnel has taken it over.
         Some(Ok(())) => activity.stay_busy(),
         Some(Err(error)) => tracing::debug!(%error, "connection failed"),

@@ -42,6 +42,9 @@ pub struct MissingUser {
 
 /// Returns the user in the headers. An empty name counts as no name.
 pub fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, MissingUser> {
+    if !headers.keys().any(|name| is_impersonation(name.as_str())) {
+        return Ok(None);
+    }
     let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let one = |name: &str| headers.get(name).map(text).unwrap_or_default();
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();

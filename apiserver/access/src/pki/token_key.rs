@@ -7,7 +7,7 @@ use aws_lc_rs::digest;
 use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::{KeyPair, KeySize};
-use aws_lc_rs::signature::{self, KeyPair as _, UnparsedPublicKey};
+use aws_lc_rs::signature::{self, KeyPair as _, ParsedPublicKey};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
@@ -42,6 +42,8 @@ pub enum SignerError {
 /// An RSA key with its public parts.
 pub struct Key {
     pair: KeyPair,
+    /// Parsed once, because it keeps the constants that each verification needs.
+    verifying: ParsedPublicKey,
     id: String,
     modulus: Vec<u8>,
     exponent: Vec<u8>,
@@ -84,7 +86,9 @@ impl Key {
         let id = URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, spki.as_ref()));
         let modulus = public.modulus().big_endian_without_leading_zero().to_vec();
         let exponent = public.exponent().big_endian_without_leading_zero().to_vec();
-        Ok(Key { id, modulus, exponent, pair })
+        let verifying = ParsedPublicKey::new(&signature::RSA_PKCS1_2048_8192_SHA256, public.as_ref())
+            .map_err(|_| SignerError::Generate)?;
+        Ok(Key { pair, verifying, id, modulus, exponent })
     }
 
     /// Returns the SHA-256 of the public key (SubjectPublicKeyInfo) in base64url. Tokens contain it as `kid`.
@@ -108,8 +112,6 @@ impl Key {
 
     /// Returns whether this key signed `message`.
     pub(crate) fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
-        let public = self.pair.public_key();
-        let key = UnparsedPublicKey::new(&signature::RSA_PKCS1_2048_8192_SHA256, public.as_ref());
-        key.verify(message, signature).is_ok()
+        self.verifying.verify_sig(message, signature).is_ok()
     }
 }

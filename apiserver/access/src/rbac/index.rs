@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
-use imbl::HashMap;
-
 use super::{Binding, BindingItem, Roles, Rule, Subject, text};
 use crate::Tree;
 use crate::user::{self, UserInfo};
+
+type HashMap<K, V> =
+    imbl::GenericHashMap<K, V, foldhash::quality::RandomState, imbl::shared_ptr::DefaultSharedPtr>;
 
 /// The roles and bindings that the server authorizes with.
 ///

@@ -4,19 +4,16 @@
 
 use super::ObjectIdentity;
 use super::policy::{Decision, Level, Stage};
+use crate::resources::clock;
 use crate::resources::request::info::RequestInfo;
 use access::{UserInfo, rbac};
 use http::{HeaderValue, Uri};
 use jiff::Timestamp;
-use jiff::fmt::temporal::DateTimePrinter;
-use mvcc::Key;
+use json_tree::write_str;
 use schema::Tree;
-use serde::{Serialize, Serializer};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-/// Timestamps in events have microseconds.
-static TIME: DateTimePrinter = DateTimePrinter::new().precision(Some(6));
 /// Length at which a user agent is cut off in events.
 const USER_AGENT_MAX: usize = 1024;
 
@@ -63,43 +60,6 @@ pub(crate) struct EventDraft {
     annotations: Vec<(String, String)>,
 }
 
-/// `objectRef`.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct ObjectReference<'a> {
-    #[serde(skip_serializing_if = "str::is_empty")]
-    resource: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    namespace: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    name: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    uid: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    api_group: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    api_version: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    resource_version: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    subresource: &'a str,
-}
-
-/// `annotations`.
-#[derive(Serialize)]
-struct Annotations<'a> {
-    #[serde(rename = "authorization.k8s.io/decision")]
-    decision: &'static str,
-    #[serde(rename = "authorization.k8s.io/reason")]
-    reason: &'a str,
-    #[serde(flatten, serialize_with = "pairs")]
-    others: &'a [(String, String)],
-}
-
-fn pairs<S: Serializer>(pairs: &&[(String, String)], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map(pairs.iter().map(|(key, value)| (key, value)))
-}
-
 impl EventDraft {
     pub(crate) fn new(arrival: RequestFacts, decision: Decision) -> Self {
         Self {
@@ -143,14 +103,9 @@ impl EventDraft {
         self.annotations.push(("audit.k8s.io/truncated".to_owned(), "true".to_owned()));
     }
 
-    /// Records which object the request body has.
-    pub(crate) fn set_sent(&mut self, object: ObjectIdentity) {
-        self.sent = object;
-    }
-
-    /// Records the generated name of a created object.
-    pub(crate) fn set_name(&mut self, key: &Key) {
-        self.name = Some(key.name.clone());
+    /// Records which object the request body has, and the generated name of a created object.
+    pub(crate) fn set_object(&mut self, sent: ObjectIdentity, name: Option<Arc<str>>) {
+        (self.sent, self.name) = (sent, name);
     }
 
     /// Appends the event of a stage to `out`, with a line feed at the end.
@@ -161,20 +116,30 @@ impl EventDraft {
         now: Timestamp,
         out: &mut Vec<u8>,
     ) {
-        out.extend_from_slice(b"{\"kind\":\"Event\",\"apiVersion\":\"audit.k8s.io/v1\"");
-        member("level", self.decision.level.name(), out);
-        member("auditID", text(&self.arrival.audit_id), out);
-        member("stage", stage.name(), out);
+        out.extend_from_slice(br#"{"kind":"Event","apiVersion":"audit.k8s.io/v1","level":""#);
+        out.extend_from_slice(self.decision.level.name().as_bytes());
+        member(r#"","auditID":"#, text(&self.arrival.audit_id), out);
+        out.extend_from_slice(br#","stage":""#);
+        out.extend_from_slice(stage.name().as_bytes());
+        out.push(b'"');
         self.write_arrival(out);
         if let Some(outcome) = outcome {
             self.write_outcome(outcome, out);
         }
-        write_time("requestReceivedTimestamp", self.arrival.at, out);
-        write_time("stageTimestamp", now, out);
+        out.extend_from_slice(br#","requestReceivedTimestamp":""#);
+        clock::write_microseconds(self.arrival.at, out);
+        out.extend_from_slice(br#"","stageTimestamp":""#);
+        clock::write_microseconds(now, out);
+        out.push(b'"');
         if let Some(authorization) = &self.authorization {
-            let decision = if authorization.is_allowed() { "allow" } else { "forbid" };
-            let (reason, others) = (authorization.reason(), &*self.annotations);
-            member("annotations", &Annotations { decision, reason, others }, out);
+            out.extend_from_slice(br#","annotations":{"authorization.k8s.io/decision":""#);
+            out.extend_from_slice(if authorization.is_allowed() { b"allow" } else { b"forbid" });
+            member(r#"","authorization.k8s.io/reason":"#, authorization.reason(), out);
+            for (key, value) in &self.annotations {
+                member(",", key, out);
+                member(":", value, out);
+            }
+            out.push(b'}');
         }
         out.extend_from_slice(b"}\n");
     }
@@ -182,76 +147,76 @@ impl EventDraft {
     /// The fields from `requestURI` to `objectRef`.
     fn write_arrival(&self, out: &mut Vec<u8>) {
         let RequestFacts { uri, info, user, sources, user_agent, .. } = &self.arrival;
-        member(
-            "requestURI",
-            &super::redact::target(uri.path_and_query().map_or("/", |both| both.as_str())),
-            out,
-        );
-        member("verb", &info.verb, out);
-        member("user", &**user, out);
+        let target = uri.path_and_query().map_or("/", |both| both.as_str());
+        let target = if uri.query().is_some() { super::redact::target(target) } else { target.into() };
+        member(r#","requestURI":"#, &target, out);
+        member(r#","verb":"#, &info.verb, out);
+        out.extend_from_slice(br#","user":"#);
+        write_user(user, out);
         if let Some(user) = &self.impersonated {
-            member("impersonatedUser", &**user, out);
+            out.extend_from_slice(br#","impersonatedUser":"#);
+            write_user(user, out);
         }
-        member("sourceIPs", sources, out);
+        out.extend_from_slice(br#","sourceIPs":["#);
+        let peer = Some(&sources.peer).filter(|peer| !sources.forwarded.contains(peer));
+        for address in sources.forwarded.iter().chain(peer) {
+            write_address(*address, out);
+            out.push(b',');
+        }
+        close(b']', out);
         match user_agent.as_ref().map_or("", text) {
             "" => {}
-            agent => member("userAgent", &agent[..agent.len().min(USER_AGENT_MAX)], out),
+            agent => member(r#","userAgent":"#, &agent[..agent.len().min(USER_AGENT_MAX)], out),
         }
         if info.is_resource && !info.resource.is_empty() {
-            member("objectRef", &self.object(), out);
+            self.write_object(out);
         }
     }
 
-    fn object(&self) -> ObjectReference<'_> {
+    fn write_object(&self, out: &mut Vec<u8>) {
         let (info, sent) = (&self.arrival.info, &self.sent);
         let names = [info.name.as_str(), self.name.as_deref().unwrap_or_default(), &sent.name];
-        ObjectReference {
-            resource: &info.resource,
-            namespace: &info.namespace,
-            name: names.into_iter().find(|name| !name.is_empty()).unwrap_or_default(),
-            uid: &sent.uid,
-            api_group: &info.group,
-            api_version: &info.version,
-            resource_version: &sent.resource_version,
-            subresource: &info.subresource,
-        }
+        member(r#","objectRef":{"resource":"#, &info.resource, out);
+        optional(r#","namespace":"#, &info.namespace, out);
+        optional(r#","name":"#, names.into_iter().find(|name| !name.is_empty()).unwrap_or_default(), out);
+        optional(r#","uid":"#, &sent.uid, out);
+        optional(r#","apiGroup":"#, &info.group, out);
+        optional(r#","apiVersion":"#, &info.version, out);
+        optional(r#","resourceVersion":"#, &sent.resource_version, out);
+        optional(r#","subresource":"#, &info.subresource, out);
+        out.push(b'}');
     }
 
     fn write_outcome(&self, outcome: &ResponseFacts<'_>, out: &mut Vec<u8>) {
+        out.extend_from_slice(br#","responseStatus":"#);
         match outcome.status {
             Some(status) => {
                 let mut status = status.clone();
                 if let Some(status) = status.as_object_mut() {
                     status.retain(|key, _| key != "kind" && key != "apiVersion");
                 }
-                member("responseStatus", &status, out);
+                status.write(out);
             }
             None => {
-                out.extend_from_slice(b",\"responseStatus\":{\"metadata\":{}");
-                member("code", &outcome.code, out);
+                out.extend_from_slice(br#"{"metadata":{},"code":"#);
+                write_number(outcome.code, out);
                 out.push(b'}');
             }
         }
         let bodies = [
-            ("requestObject", Level::Request, outcome.request),
-            ("responseObject", Level::RequestResponse, outcome.response),
+            (r#","requestObject":"#, Level::Request, outcome.request),
+            (r#","responseObject":"#, Level::RequestResponse, outcome.response),
         ];
-        for (name, level, body) in bodies {
+        for (start, level, body) in bodies {
             if let Some(body) = body.filter(|_| self.decision.level >= level) {
+                out.extend_from_slice(start.as_bytes());
                 if self.decision.omit_managed_fields {
-                    member(name, &without_managed_fields(body), out);
+                    without_managed_fields(body).write(out);
                 } else {
-                    member(name, body, out);
+                    body.write(out);
                 }
             }
         }
-    }
-}
-
-impl Serialize for SourceAddresses {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let peer = Some(&self.peer).filter(|peer| !self.forwarded.contains(peer));
-        serializer.collect_seq(self.forwarded.iter().chain(peer))
     }
 }
 
@@ -273,19 +238,88 @@ fn without_managed_fields(body: &Tree) -> Tree {
     body
 }
 
-fn member<T: Serialize + ?Sized>(name: &str, value: &T, out: &mut Vec<u8>) {
-    out.extend_from_slice(b",\"");
-    out.extend_from_slice(name.as_bytes());
-    out.extend_from_slice(b"\":");
-    serde_json::to_writer(&mut *out, value).expect("serializing into memory does not fail");
+/// Appends JSON as it is, and then a string. It is inlined, so that the constant part is copied without a call.
+#[inline(always)]
+fn member(start: &str, value: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(start.as_bytes());
+    write_str(value, out);
 }
 
-fn write_time(name: &str, time: Timestamp, out: &mut Vec<u8>) {
-    out.extend_from_slice(b",\"");
-    out.extend_from_slice(name.as_bytes());
-    out.extend_from_slice(b"\":\"");
-    TIME.print_timestamp(&time, &mut *out).expect("writing to a vector does not fail");
+#[inline(always)]
+fn optional(start: &str, value: &str, out: &mut Vec<u8>) {
+    if !value.is_empty() {
+        member(start, value, out);
+    }
+}
+
+/// Ends a list or a map, each of whose members is followed by a comma.
+fn close(bracket: u8, out: &mut Vec<u8>) {
+    match out.last_mut() {
+        Some(last) if *last == b',' => *last = bracket,
+        _ => out.push(bracket),
+    }
+}
+
+fn write_user(UserInfo { name, uid, groups, extra }: &UserInfo, out: &mut Vec<u8>) {
+    let write_list = |texts: &[String], out: &mut Vec<u8>| {
+        out.push(b'[');
+        for text in texts {
+            write_str(text, out);
+            out.push(b',');
+        }
+        close(b']', out);
+        out.push(b',');
+    };
+    out.push(b'{');
+    for (start, value) in [(r#""username":"#, name), (r#""uid":"#, uid)] {
+        if !value.is_empty() {
+            member(start, value, out);
+            out.push(b',');
+        }
+    }
+    if !groups.is_empty() {
+        out.extend_from_slice(br#""groups":"#);
+        write_list(groups, out);
+    }
+    if !extra.is_empty() {
+        out.extend_from_slice(br#""extra":{"#);
+        for (key, values) in extra {
+            write_str(key, out);
+            out.push(b':');
+            write_list(values, out);
+        }
+        close(b'}', out);
+    }
+    close(b'}', out);
+}
+
+fn write_address(address: IpAddr, out: &mut Vec<u8>) {
+    let write_octets = |address: Ipv4Addr, out: &mut Vec<u8>| {
+        for octet in address.octets() {
+            write_number(octet.into(), out);
+            out.push(b'.');
+        }
+        out.pop();
+    };
     out.push(b'"');
+    match address.to_canonical() {
+        IpAddr::V4(four) => {
+            if address.is_ipv6() {
+                out.extend_from_slice(b"::ffff:");
+            }
+            write_octets(four, out);
+        }
+        IpAddr::V6(six) if six == Ipv6Addr::LOCALHOST => out.extend_from_slice(b"::1"),
+        IpAddr::V6(six) => out.extend_from_slice(six.to_string().as_bytes()),
+    }
+    out.push(b'"');
+}
+
+fn write_number(number: u16, out: &mut Vec<u8>) {
+    if number >= 10 {
+        write_number(number / 10, out);
+    }
+    out.push(b'0' + (number % 10) as u8);
 }
 
 #[cfg(test)]
@@ -297,15 +331,11 @@ mod tests {
     fn draft(level: &str, more: &str) -> EventDraft {
         let policy =
             format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{{level: {level}{more}}}]}}");
-        let info = RequestInfo {
-            is_resource: true,
-            verb: "create".into(),
-            namespace: "default".into(),
-            group: "apps".into(),
-            version: "v1".into(),
-            resource: "deployments".into(),
-            ..RequestInfo::default()
-        };
+        let info = crate::resources::request::info::parse(
+            "POST",
+            "/apis/apps/v1/namespaces/default/deployments",
+            &Default::default(),
+        );
         let arrival = RequestFacts {
             audit_id: HeaderValue::from_static("id"),
             uri: Uri::from_static("/apis/apps/v1/namespaces/default/deployments?x=1"),
@@ -332,9 +362,33 @@ mod tests {
     }
 
     #[test]
+    fn users_and_addresses_are_written_as_serde_writes_them() {
+        let random = raft_store::Seams::seeded(1).random;
+        let below = |count: usize| random.next() as usize % count;
+        let text = || ["", "a", "\"b\",", "\n\\\u{e4}"][below(4)].to_owned();
+        let texts = || Vec::from_iter((0..below(3)).map(|_| text()));
+        for _ in 0..1000 {
+            let extra = (0..below(3)).map(|_| (text(), texts())).collect();
+            let (user, mut out) =
+                (UserInfo { name: text(), uid: text(), groups: texts(), extra }, Vec::new());
+            write_user(&user, &mut out);
+            assert_eq!(out, serde_json::to_vec(&user).unwrap(), "{user:?}");
+            let four = Ipv4Addr::from_bits(random.next() as u32 >> below(32));
+            let six = Ipv6Addr::from_bits(u128::from(random.next()) << below(64));
+            for address in
+                [IpAddr::V4(four), four.to_ipv6_mapped().into(), six.into(), Ipv6Addr::LOCALHOST.into()]
+            {
+                out.clear();
+                write_address(address, &mut out);
+                assert_eq!(out, serde_json::to_vec(&address).unwrap(), "{address}");
+            }
+        }
+    }
+
+    #[test]
     fn an_event_has_user_object_outcome_and_times() {
         let mut draft = draft("Metadata", "");
-        draft.set_name(&Key::new("deployments.apps", "default", "web"));
+        draft.set_object(ObjectIdentity::default(), Some("web".into()));
         draft.set_authorization(rbac::Decision::Allow(None));
         draft.set_impersonated(Arc::new(UserInfo::new("jane", &[])));
         let outcome =

@@ -12,7 +12,7 @@ pub(super) struct PartyId(u64);
 /// The amounts that parties hold in a buffer.
 #[derive(Default)]
 pub(super) struct Holdings {
-    by_party: HashMap<PartyId, usize>,
+    by_party: HashMap<PartyId, usize, foldhash::fast::RandomState>,
     total: usize,
 }
 

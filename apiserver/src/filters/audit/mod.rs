@@ -9,6 +9,7 @@ mod log;
 mod object_identity;
 mod policy;
 pub(crate) mod redact;
+mod routine;
 mod webhook;
 
 pub(crate) use event::{EventDraft, RequestFacts, ResponseFacts, SourceAddresses};
@@ -66,7 +67,7 @@ pub struct Audit {
 }
 
 impl Audit {
-    /// Opens an audit log. Without a policy, the metadata of all requests except probes is recorded.
+    /// Opens an audit log. Without a policy, the metadata of all requests except probes and routine is recorded.
     ///
     /// # Errors
     /// The policy is invalid, or the file cannot be opened.
@@ -96,8 +97,10 @@ impl Audit {
     }
 
     /// Starts the record of a request; `None` if the policy ignores the request.
-    pub(crate) fn begin(&self, arrival: RequestFacts) -> Option<EventDraft> {
-        let decision = *self.policy.decide(&arrival.user, &arrival.info);
+    pub(crate) fn begin(&self, arrival: RequestFacts, is_in_process: bool) -> Option<EventDraft> {
+        let mut decision = *self.policy.decide(&arrival.user, &arrival.info);
+        decision.only_failures =
+            is_in_process && self.policy.is_builtin && routine::is_routine(&arrival.user, &arrival.info);
         if decision.level == Level::None {
             return None;
         }
@@ -114,7 +117,8 @@ impl Audit {
         outcome: Option<&ResponseFacts<'_>>,
         now: Timestamp,
     ) {
-        if !draft.decision.records(stage) {
+        let is_omitted = draft.decision.only_failures && outcome.is_none_or(|outcome| outcome.code < 400);
+        if is_omitted || !draft.decision.records(stage) {
             return;
         }
         self.made.fetch_add(1, Ordering::Relaxed);

@@ -1,6 +1,5 @@
 //! The object in a request body, as far as audit events identify it.
 
-use kinds::tree;
 use schema::Tree;
 
 /// Name, UID and resource version of the object in a request body.
@@ -13,11 +12,8 @@ pub(crate) struct ObjectIdentity {
 
 impl ObjectIdentity {
     pub(crate) fn read(object: &Tree) -> Self {
-        let text = |path| tree::str_at(object, path).to_owned();
-        Self {
-            name: text("metadata.name"),
-            uid: text("metadata.uid"),
-            resource_version: text("metadata.resourceVersion"),
-        }
+        let metadata = &object["metadata"];
+        let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
+        Self { name: text("name"), uid: text("uid"), resource_version: text("resourceVersion") }
     }
 }

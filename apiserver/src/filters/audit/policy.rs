@@ -67,6 +67,8 @@ pub(crate) struct Decision {
     /// Whether no event is written, by stage.
     omitted: [bool; STAGES.len()],
     pub(crate) omit_managed_fields: bool,
+    /// Whether a request that succeeds has no event.
+    pub(super) only_failures: bool,
 }
 
 impl Decision {
@@ -92,6 +94,7 @@ pub(crate) struct Policy {
     rules: Vec<Rule>,
     /// Applies when no rule matches: records nothing.
     fallback: Decision,
+    pub(super) is_builtin: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,7 +128,7 @@ const DEFAULT: &str = r#"{
 impl Policy {
     /// The policy of a server that is started without one.
     pub(crate) fn builtin() -> Self {
-        Self::parse(DEFAULT).expect("the default policy is valid")
+        Self { is_builtin: true, ..Self::parse(DEFAULT).expect("the default policy is valid") }
     }
 
     /// Reads a policy in YAML or JSON. The error says what is wrong with it.
@@ -151,7 +154,7 @@ impl Policy {
         let read =
             |(index, rule)| Rule::parse(rule, &fallback).map_err(|why| format!("rules[{index}]: {why}"));
         let rules = rules.into_iter().enumerate().map(read).collect::<Result<_, _>>()?;
-        Ok(Self { rules, fallback })
+        Ok(Self { rules, fallback, is_builtin: false })
     }
 
     /// Returns what is recorded of a request.
@@ -247,25 +250,21 @@ fn texts(tree: &Tree) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use access::rbac::Attributes;
 
     /// Reads `VERB /PATH` or `VERB NAMESPACE GROUP RESOURCE[/SUBRESOURCE] NAME`, where `-` stands for the
     /// empty text.
     fn request(text: &str) -> RequestInfo {
         let parts: Vec<String> = text.split(' ').map(|part| part.replace('-', "")).collect();
         let [verb, namespace, group, resource, name] = parts.as_slice() else {
-            return RequestInfo { verb: parts[0].clone(), path: parts[1].clone(), ..RequestInfo::default() };
+            return Attributes::path(&parts[0], &parts[1]).into();
         };
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-        RequestInfo {
-            verb: verb.clone(),
-            is_resource: true,
-            namespace: namespace.clone(),
-            group: group.clone(),
-            resource: resource.to_owned(),
-            subresource: subresource.to_owned(),
-            name: name.clone(),
-            ..RequestInfo::default()
-        }
+        Attributes::resource(verb, group, resource)
+            .subresource(subresource)
+            .in_namespace(namespace)
+            .named(name)
+            .into()
     }
 
     fn check(rules: &str, user: &UserInfo, request_text: &str, level: &str) {

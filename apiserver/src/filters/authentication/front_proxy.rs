@@ -61,7 +61,7 @@ impl RequestHeader {
         let prefixes = self.extra_prefixes.iter().map(|prefix| prefix.to_ascii_lowercase());
         let mut keys = prefixes.filter_map(|prefix| name.as_str().strip_prefix(&prefix).map(str::to_owned));
         let key = keys.next()?;
-        Some(query::decode(&key, false).unwrap_or(key))
+        Some(query::decode(&key, false).map(String::from).unwrap_or(key))
     }
 }
 

@@ -80,12 +80,11 @@ struct Feed {
 }
 
 /// The resources that the authorizers read. Those that are not served are skipped.
-const FOLLOWED: [(&str, &str); 8] = [
+const FOLLOWED: [(&str, &str); 7] = [
     ("rbac.authorization.k8s.io", "clusterroles"),
     ("rbac.authorization.k8s.io", "roles"),
     ("rbac.authorization.k8s.io", "clusterrolebindings"),
     ("rbac.authorization.k8s.io", "rolebindings"),
-    ("", "pods"),
     ("", "persistentvolumes"),
     ("storage.k8s.io", "volumeattachments"),
     ("resource.k8s.io", "resourceslices"),
@@ -140,10 +139,6 @@ impl Permissions {
                 feed.drain(store, codec, &mut next);
             }
         }
-        // Without its watch, the pods would miss changes.
-        if feeds.iter().all(|feed| feed.watcher.is_some()) {
-            current.nodes.take_asked().into_iter().for_each(|node| next.to_mut().nodes.follow(node));
-        }
         if let Cow::Owned(next) = next {
             self.current.store(Arc::new(next));
         }
@@ -162,9 +157,6 @@ impl Feed {
         while let Some(watcher) = &mut self.watcher {
             match watcher.try_next() {
                 Ok(changes) if changes.is_empty() => return true,
-                Ok(changes) if self.is_of_pods() => {
-                    changes.iter().for_each(|change| into.to_mut().nodes.apply(change))
-                }
                 Ok(changes) => {
                     for change in changes {
                         self.kind_change(codec, &change.entry, change.kind != ChangeKind::Deleted, into);
@@ -176,23 +168,16 @@ impl Feed {
         true
     }
 
-    fn is_of_pods(&self) -> bool {
-        self.kind.resource.plural == "pods"
-    }
-
     /// The revision up to which every change has been applied.
     fn progress(&self) -> Revision {
         self.watcher.as_ref().map_or(Revision::ZERO, Watcher::progress)
     }
 
-    /// Reads all objects other than pods, and starts the watch at their revision.
+    /// Reads all objects, and starts the watch at their revision.
     fn start(&mut self, store: &Store, codec: &Codec, into: &mut Cow<'_, Snapshot>) {
         let view = store.view();
         let stored_as = self.kind.stored_as.clone();
         self.watcher = store.watch(Interest::Resource(stored_as.clone()), view.revision()).ok();
-        if self.is_of_pods() {
-            return;
-        }
         for entry in view.list(&stored_as, None, None) {
             self.kind_change(codec, entry, true, into);
         }

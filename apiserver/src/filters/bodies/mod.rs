@@ -17,13 +17,16 @@ mod processors;
 mod tests;
 mod unsent;
 pub(crate) mod weight;
+mod woken;
 
 pub(crate) use abandoned::watched;
 pub(crate) use open::{RequestMemory, RequestShape};
 pub(crate) use outlet::{ClientGone, Outlet, Pieces, Room, Streamed, UnwrittenBytes};
 pub(crate) use processors::{Processors, pass};
+pub(crate) use woken::WhenWoken;
 
 use crate::filters::parties::{Queue, Turn, party};
+use crate::polling::before;
 use crate::resources::status::{ApiError, ApiResult};
 use access::UserInfo;
 use axum::body::Body;
@@ -35,7 +38,7 @@ use listener::Connection;
 use open::OpenRequests;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 use unsent::UnsentResponses;
 
 /// Size limit of a body, as in upstream.
@@ -105,7 +108,9 @@ impl MemoryShare {
     /// Runs work that ends early if the bytes of this request have to make room for those of another party.
     async fn unless_revoked<T>(&self, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
         match &self.entry {
-            Some(entry) => entry.revoked().run_until_cancelled(work).await.unwrap_or_else(|| Err(crowded())),
+            Some(entry) => {
+                Box::pin(entry.revoked().run_until_cancelled(work)).await.unwrap_or_else(|| Err(crowded()))
+            }
             None => work.await,
         }
     }
@@ -148,6 +153,9 @@ impl Bodies {
             let needed = bytes.len() + piece.len();
             self.reserve(share, &mut bytes, needed, bytes_max)?;
             bytes.extend_from_slice(&piece);
+            if body.is_end_stream() {
+                return Ok(bytes.into());
+            }
         }
     }
 
@@ -252,13 +260,13 @@ pub(crate) async fn drain(body: Body) -> bool {
 }
 
 async fn next_piece(body: &mut Body, deadline: Instant) -> ApiResult<Option<Bytes>> {
-    match timeout_at(deadline, http_body_util::BodyExt::frame(body)).await {
-        Ok(None) => Ok(None),
-        Ok(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
-        Ok(Some(Err(error))) => {
+    match before(deadline, http_body_util::BodyExt::frame(body)).await {
+        Some(None) => Ok(None),
+        Some(Some(Ok(frame))) => Ok(Some(frame.into_data().unwrap_or_default())),
+        Some(Some(Err(error))) => {
             Err(ApiError::BadRequest(format!("unable to read the request body: {error}")))
         }
-        Err(_) => Err(ApiError::Timeout(format!(
+        None => Err(ApiError::Timeout(format!(
             "the request body arrives too slowly: after {RECEIVE_MAX:?}, it needs {BYTES_PER_SECOND_MIN} bytes per second"
         ))),
     }

@@ -7,9 +7,10 @@ use super::PASS_BYTES_MAX;
 use super::abandoned::stoppable;
 use crate::filters::parties::Slots;
 use crate::resources::status::ApiResult;
-use rustix::time::{ClockId, clock_gettime};
+use foldhash::quality::RandomState;
+use nix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::BuildHasher as _;
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
@@ -28,14 +29,14 @@ const INLINE_STEPS_MAX: u64 = 1_000_000;
 pub(crate) struct Processors {
     slots: Slots,
     /// Until when requests count as heavy, by the hash of their party and kind.
-    costly: Mutex<HashMap<u64, Instant>>,
+    costly: Mutex<HashMap<u64, Instant, RandomState>>,
     hasher: RandomState,
 }
 
 impl Default for Processors {
     fn default() -> Self {
         let count = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { slots: Slots::new(count.max(2)), costly: Mutex::default(), hasher: RandomState::new() }
+        Self { slots: Slots::new(count.max(2)), costly: Mutex::default(), hasher: RandomState::default() }
     }
 }
 
@@ -106,7 +107,7 @@ impl Processors {
         }
     }
 
-    fn costly(&self) -> MutexGuard<'_, HashMap<u64, Instant>> {
+    fn costly(&self) -> MutexGuard<'_, HashMap<u64, Instant, RandomState>> {
         self.costly.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -124,8 +125,9 @@ fn aside<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
+/// It asks the C library, because the clocks of `rustix` crash under valgrind, which counts the instructions of requests.
 fn thread_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::ZERO, Duration::from)
 }
 
 #[cfg(test)]

@@ -15,9 +15,23 @@ const DEPTH_MAX: usize = 32;
 
 /// The weight of a request body with this media type.
 pub(crate) fn of_body(media: &str, bytes: &[u8]) -> usize {
-    let media = media.to_ascii_lowercase();
+    match media {
+        "application/json" | "application/merge-patch+json" | "application/strategic-merge-patch+json" => {
+            of_json(bytes)
+        }
+        "application/vnd.kubernetes.protobuf" => of_protobuf(bytes),
+        _ => of_any(&media.to_ascii_lowercase(), bytes),
+    }
+}
+
+fn of_protobuf(bytes: &[u8]) -> usize {
+    bytes.len() + of_message(bytes.get(MAGIC_BYTES..).unwrap_or_default(), 0)
+}
+
+/// The weight for a media type in lower case.
+fn of_any(media: &str, bytes: &[u8]) -> usize {
     if media.contains("protobuf") {
-        return bytes.len() + of_message(bytes.get(MAGIC_BYTES..).unwrap_or_default(), 0);
+        return of_protobuf(bytes);
     }
     // Clients send JSON for server-side apply, whose media type is YAML.
     if media.contains("yaml") && serde_json::from_slice::<IgnoredAny>(bytes).is_err() {
@@ -31,13 +45,8 @@ pub(crate) fn of_body(media: &str, bytes: &[u8]) -> usize {
 
 /// The weight of a document in JSON, such as a stored object.
 pub(crate) fn of_json(bytes: &[u8]) -> usize {
-    let weight = |byte: &u8| match byte {
-        b'{' => MAP_BYTES,
-        b'[' => 2 * VALUE_BYTES,
-        b',' => VALUE_BYTES,
-        _ => 1,
-    };
-    bytes.iter().map(weight).sum()
+    let more = |byte: u8, weight: usize| memchr::memchr_iter(byte, bytes).count() * (weight - 1);
+    bytes.len() + more(b'{', MAP_BYTES) + more(b'[', 2 * VALUE_BYTES) + more(b',', VALUE_BYTES)
 }
 
 fn of_yaml(bytes: &[u8]) -> usize {
@@ -77,4 +86,29 @@ fn varint(bytes: &mut &[u8]) -> Option<usize> {
     let (digits, rest) = bytes.split_at(bytes.iter().take(10).position(|byte| *byte < 0x80)? + 1);
     *bytes = rest;
     Some(digits.iter().rev().fold(0, |number, digit| number << 7 | usize::from(digit & 0x7f)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_byte_has_its_weight_under_every_spelling_of_a_media_type() {
+        let weight = |byte: &u8| match byte {
+            b'{' => MAP_BYTES,
+            b'[' => 2 * VALUE_BYTES,
+            b',' => VALUE_BYTES,
+            _ => 1,
+        };
+        let random = raft_store::Seams::seeded(1).random;
+        for length in 0..300 {
+            let bytes = Vec::from_iter((0..length).map(|_| b"{[,}]a\x0a\x02"[random.next() as usize % 8]));
+            assert_eq!(of_json(&bytes), bytes.iter().map(weight).sum::<usize>());
+            for media in ["json", "merge-patch+json", "strategic-merge-patch+json", "vnd.kubernetes.protobuf"]
+            {
+                let media = format!("application/{media}");
+                assert_eq!(of_body(&media, &bytes), of_body(&media.to_uppercase(), &bytes), "{media}");
+            }
+        }
+    }
 }

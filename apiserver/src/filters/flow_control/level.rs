@@ -66,7 +66,7 @@ pub(super) struct WaitingRequest {
 
 /// The seats of an executing request, and its index among the executing requests.
 #[derive(Clone, Copy)]
-struct OccupiedSeats {
+pub(super) struct OccupiedSeats {
     seat: Seat,
     index: usize,
 }
@@ -87,15 +87,15 @@ pub(crate) struct Seats {
 /// Seats of a request, held until this is dropped.
 pub(crate) struct SeatGuard {
     flows: Arc<ActiveSchema>,
-    watched: Option<WatchGuard>,
+    pub(super) watched: Option<WatchGuard>,
     is_watch: bool,
     seats: i64,
     /// How long the request waited.
     waited: Duration,
     started: Duration,
     held: Option<OccupiedSeats>,
-    /// The same seats, counted for the party.
-    pub(super) of_party: Option<OwnedSemaphorePermit>,
+    /// The same seats, counted for the party, and the spare seat of a node.
+    pub(super) of_party: [Option<OwnedSemaphorePermit>; 2],
     clock: Arc<dyn Clock>,
 }
 
@@ -106,46 +106,6 @@ pub(super) struct LevelSnapshot {
     pub(super) waiting: usize,
     pub(super) rejected: u64,
     pub(super) cancelled: u64,
-}
-
-/// Takes seats for a request, waiting for them for at most `wait_max`.
-pub(super) async fn take_seats(
-    flows: Arc<ActiveSchema>,
-    request: Request,
-    work: Work,
-    watched: Option<WatchGuard>,
-    clock: &Arc<dyn Clock>,
-    wait_max: Duration,
-) -> Result<SeatGuard, RejectedRequest> {
-    let arrived = clock.now();
-    let is_watch = request.info.verb == "watch";
-    let held = match &flows.level.limited {
-        None => None,
-        Some(bounded) => match bounded.take_or_wait(&flows, request, work, clock, wait_max, arrived).await {
-            Ok(place) => Some(place),
-            Err(rejection) => return Err(rejected(flows, rejection, arrived, clock.now())),
-        },
-    };
-    let started = held.map_or(arrived, |place| place.seat.started());
-    let seats = i64::from(held.map_or(work, |place| place.seat.work()).seats());
-    let counts = &flows.counts;
-    let waited = started.saturating_sub(arrived);
-    if held.is_some() {
-        counts.waited.observe_time(waited);
-    }
-    counts.dispatched.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-    counts.execute(1, seats);
-    Ok(SeatGuard {
-        clock: clock.clone(),
-        flows,
-        watched,
-        is_watch,
-        seats,
-        waited,
-        started,
-        held,
-        of_party: None,
-    })
 }
 
 /// Counts the rejection of a request.
@@ -162,6 +122,29 @@ pub(super) fn rejected(
 }
 
 impl SeatGuard {
+    /// Counts a request as executing. `held` is `None` in an exempt level and on the spare seat of a node.
+    pub(super) fn new(
+        flows: Arc<ActiveSchema>,
+        held: Option<OccupiedSeats>,
+        work: Work,
+        is_watch: bool,
+        clock: &Arc<dyn Clock>,
+        arrived: Duration,
+    ) -> Self {
+        let is_limited = flows.level.limited.is_some();
+        let started =
+            held.map_or_else(|| if is_limited { clock.now() } else { arrived }, |place| place.seat.started());
+        let seats = i64::from(held.map_or(work, |place| place.seat.work()).seats());
+        let (counts, waited) = (&flows.counts, started.saturating_sub(arrived));
+        if is_limited {
+            counts.waited.observe_time(waited);
+        }
+        counts.dispatched.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        counts.execute(1, seats);
+        let clock = clock.clone();
+        Self { clock, flows, watched: None, is_watch, seats, waited, started, held, of_party: [None, None] }
+    }
+
     /// The FlowSchema and priority level that apply to the request.
     pub(crate) fn flows(&self) -> &Arc<ActiveSchema> {
         &self.flows
@@ -257,7 +240,8 @@ impl LimitedLevel {
         !self.state().waiters.is_empty()
     }
 
-    async fn take_or_wait(
+    /// Takes seats for a request, waiting for them for at most `wait_max`.
+    pub(super) async fn take_or_wait(
         &self,
         flows: &Arc<ActiveSchema>,
         request: Request,

@@ -4,6 +4,10 @@
 //! and decide about levels, flows and seats; this module holds their state, updates it from the store and
 //! waits for seats.
 //!
+//! The queues of the level `node-high` have 3,200 places, which the renewals of 5,000 nodes fill within seven seconds of a slow
+//! disk or a restart. A refused renewal is repeated and brings its node closer to being marked as lost, so it runs without a seat
+//! of the level instead, one at a time for each node.
+//!
 //! The lock of a level is held only for a few operations on its queues, never across an await.
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/flowcontrol`.
@@ -56,7 +60,8 @@ const BORROWING_PERIOD_MS: u64 = 10_000;
 const SAMPLE: usize = 10;
 
 /// The levels of the leases of nodes and of leader election.
-const LEASE_LEVELS: [&str; 2] = ["node-high", "leader-election"];
+const LEASE_LEVELS: [&str; 2] = [NODE_LEVEL, "leader-election"];
+const NODE_LEVEL: &str = "node-high";
 /// A write of a controller waits for these levels at most this often, so that their clients cannot stop the controllers.
 const YIELDS_MAX: usize = 25;
 const YIELD: Duration = Duration::from_millis(20);
@@ -119,28 +124,51 @@ impl FlowControl {
         (user, party): (&Arc<UserInfo>, Option<&str>),
         info: &Arc<RequestInfo>,
         query: &Query,
-        wait_max: Duration,
+        mut wait_max: Duration,
         stored: impl FnOnce() -> Option<ObjectStats>,
     ) -> Result<SeatGuard, RejectedRequest> {
+        let mut arrived = self.clock.now();
         let flows = {
             let table = self.table.load();
-            self.rebalance(&table);
+            self.rebalance(&table, arrived);
             table.find(user, info).cloned()
         };
         let Some(flows) = flows else { return Err(RejectedRequest { flows: None, retry_after: 1 }) };
         let work = self.work(&flows, info, query, stored);
         let watched = (info.verb == "watch").then(|| self.watches.begin(info, query)).flatten();
-        let request = Request { user: user.clone(), info: info.clone() };
-        let Some(party) = party else {
-            return level::take_seats(flows, request, work, watched, &self.clock, wait_max).await;
-        };
-        let (arrived, taking) = (self.clock.now(), self.party_seats.take(&flows.level, party, work.seats()));
-        let Ok(of_party) = tokio::time::timeout(wait_max, taking).await else {
-            return Err(level::rejected(flows, Rejection::TimeOut, arrived, self.clock.now()));
-        };
-        let wait_max = wait_max.saturating_sub(self.clock.now().saturating_sub(arrived));
-        let mut granted = level::take_seats(flows, request, work, watched, &self.clock, wait_max).await?;
-        granted.of_party = of_party;
+        let mut of_party = None;
+        if let Some((left, seats)) =
+            party.and_then(|party| self.party_seats.of(&flows.level, party, work.seats()))
+        {
+            // Waiting requests get free seats at once, so this request cannot pass them.
+            of_party = left.clone().try_acquire_many_owned(seats).ok();
+            if of_party.is_none() {
+                let waiting = Box::pin(tokio::time::timeout(wait_max, left.acquire_many_owned(seats)));
+                let Ok(taken) = waiting.await else {
+                    return Err(level::rejected(flows, Rejection::TimeOut, arrived, self.clock.now()));
+                };
+                let now = self.clock.now();
+                (of_party, wait_max, arrived) =
+                    (taken.ok(), wait_max.saturating_sub(now.saturating_sub(arrived)), now);
+            }
+        }
+        let (mut held, mut spare) = (None, None);
+        if let Some(limited) = &flows.level.limited {
+            let request = Request { user: user.clone(), info: info.clone() };
+            match limited.take_or_wait(&flows, request, work, &self.clock, wait_max, arrived).await {
+                Ok(seats) => held = Some(seats),
+                Err(rejection) => {
+                    let is_spared =
+                        flows.level.name == NODE_LEVEL && limited.has_queues() && is_renewal(user, info);
+                    spare = is_spared.then(|| self.party_seats.spare(&user.name)).flatten();
+                    if spare.is_none() {
+                        return Err(level::rejected(flows, rejection, arrived, self.clock.now()));
+                    }
+                }
+            }
+        }
+        let mut granted = SeatGuard::new(flows, held, work, info.verb == "watch", &self.clock, arrived);
+        (granted.watched, granted.of_party) = (watched, [of_party, spare]);
         Ok(granted)
     }
 
@@ -183,8 +211,7 @@ impl FlowControl {
     }
 
     /// Lends and borrows seats between levels if [`BORROWING_PERIOD_MS`] have passed.
-    fn rebalance(&self, table: &Table) {
-        let now = self.clock.now();
+    fn rebalance(&self, table: &Table, now: Duration) {
         let (last, at) = (self.rebalanced_at.load(Ordering::Relaxed), milliseconds(now));
         let is_time = at.saturating_sub(last) >= BORROWING_PERIOD_MS;
         // Of concurrent requests, the one that sets the time continues.
@@ -246,6 +273,14 @@ impl ActiveSchema {
             }
         }
     }
+}
+
+/// Whether a node reads or writes its own lease.
+fn is_renewal(user: &UserInfo, info: &RequestInfo) -> bool {
+    (&*info.group, &*info.resource, &*info.subresource) == ("coordination.k8s.io", "leases", "")
+        && matches!(&*info.verb, "get" | "update" | "patch")
+        && info.namespace == access::node::LEASE_NAMESPACE
+        && access::node::identity(user) == Some(info.name.as_str())
 }
 
 fn milliseconds(time: Duration) -> u64 {

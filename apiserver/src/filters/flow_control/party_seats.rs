@@ -2,8 +2,9 @@
 //! accounts fills all queues, and requests that wait for a slow client or for memory hold all seats.
 
 use super::level::Level;
+use foldhash::quality::RandomState;
 use std::collections::HashMap;
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::BuildHasher as _;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -13,17 +14,22 @@ const NOMINAL_MIN: u32 = 16;
 /// The seats that parties may still take, by the hash of level and party.
 #[derive(Default)]
 pub(super) struct PartySeats {
-    left: Mutex<HashMap<u64, Weak<Semaphore>>>,
+    left: Mutex<HashMap<u64, Weak<Semaphore>, RandomState>>,
     hasher: RandomState,
 }
 
 impl PartySeats {
-    /// Waits until the party may ask the level for these seats. `None` if the level is not divided.
-    pub(super) async fn take(&self, level: &Level, party: &str, seats: u32) -> Option<OwnedSemaphorePermit> {
+    /// What the party has left in a level, and how much of it these seats take. `None` if the level is not divided.
+    pub(super) fn of(&self, level: &Level, party: &str, seats: u32) -> Option<(Arc<Semaphore>, u32)> {
         let limited = level.limited.as_ref().filter(|limited| limited.has_queues())?;
         let half = Some(limited.share.nominal).filter(|nominal| *nominal >= NOMINAL_MIN)? / 2;
         let left = self.left(self.hasher.hash_one((&level.name, half, party)), half);
-        left.acquire_many_owned(seats.min(half)).await.ok()
+        Some((left, seats.min(half)))
+    }
+
+    /// The one seat that a node has beside those of the levels. `None` while it is taken.
+    pub(super) fn spare(&self, node: &str) -> Option<OwnedSemaphorePermit> {
+        self.left(self.hasher.hash_one(node), 1).try_acquire_owned().ok()
     }
 
     fn left(&self, key: u64, seats: u32) -> Arc<Semaphore> {

@@ -5,7 +5,7 @@ use crate::resources::request::info::RequestInfo;
 use access::UserInfo;
 use kinds::tree::{int_at, list_at, str_at};
 use schema::Tree;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::BuildHasher as _;
 
 /// A PriorityLevelConfiguration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,9 +129,7 @@ impl Schema {
 
     /// A hash that identifies the flow of a request.
     pub(super) fn flow(&self, user: &UserInfo, info: &RequestInfo) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        (&self.name, self.distinguisher(user, info)).hash(&mut hasher);
-        hasher.finish()
+        foldhash::quality::FixedState::default().hash_one((&self.name, self.distinguisher(user, info)))
     }
 }
 
@@ -174,9 +172,11 @@ impl Subject {
             Self::User(name) => name == "*" || *name == user.name,
             Self::Group(name) => name == "*" || user.in_group(name),
             Self::Account { namespace, name } => {
-                user.as_service_account().is_some_and(|(in_namespace, account)| {
-                    namespace == in_namespace && (name == "*" || name == account)
-                })
+                // The names are validated last, because that takes longest.
+                let rest = user.name.strip_prefix("system:serviceaccount:");
+                let account = rest.and_then(|rest| rest.strip_prefix(namespace.as_str())?.strip_prefix(':'));
+                account.is_some_and(|account| name == "*" || name == account)
+                    && user.as_service_account().is_some_and(|(own, _)| own == namespace)
             }
         }
     }

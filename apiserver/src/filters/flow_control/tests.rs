@@ -256,3 +256,29 @@ async fn one_party_takes_half_of_the_seats_at_most() {
     let (held, other) = tokio::join!(futures::future::join_all(accounts), other);
     assert_eq!((held.iter().flatten().count(), other), (20, ((20, 0), true)));
 }
+
+/// The renewals of 5,000 nodes did not fit into the queues of their level while the store was slow.
+#[tokio::test(start_paused = true)]
+async fn no_renewal_of_a_node_is_refused_and_nothing_else_passes_with_it() {
+    let flow = FlowControl::new(Arc::new(PausedClock(tokio::time::Instant::now())));
+    let send = async |node: usize, target: String| {
+        let (user, query) = (Arc::new(UserInfo::node(&node.to_string())), Query::default());
+        let info = Arc::new(crate::resources::request::info::parse("PUT", &target, &query));
+        flow.admit((&user, Some(user.name.as_str())), &info, &query, Duration::from_secs(15), || None)
+            .await
+            .ok()
+    };
+    let lease =
+        |node: usize| format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{node}");
+    // No renewal ends, so some find the queues full, and the others wait in vain.
+    let mut running = futures::future::join_all((0..5000).map(|node| send(node, lease(node)))).await;
+    assert_eq!(running.iter().flatten().count(), 5000);
+    assert!(flow.counts().iter().all(|(_, _, counts)| counts.rejections().all(|(_, count)| count == 0)));
+    // Borrowed seats must not let the following requests run.
+    flow.rebalanced_at.store(u64::MAX, Ordering::Relaxed);
+    assert!(send(4999, lease(4999)).await.is_none(), "a node has one spare seat");
+    running.pop();
+    assert!(send(4999, lease(1)).await.is_none(), "the lease of another node");
+    assert!(send(4999, "/api/v1/nodes/4999/status".to_owned()).await.is_none());
+    assert!(send(4999, lease(4999)).await.is_some());
+}

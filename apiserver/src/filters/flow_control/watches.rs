@@ -2,9 +2,10 @@
 
 use crate::resources::request::info::RequestInfo;
 use crate::resources::request::query::Query;
+use foldhash::quality::RandomState;
 use schema::selectors::fields;
 use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::BuildHasher as _;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The numbers of watches on one server.
@@ -12,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 pub(crate) struct Watches(Arc<Mutex<Counts>>);
 
 /// Number of watches by hash of the scope. After a hash collision, a write is only estimated too high.
-type Counts = HashMap<u64, u32>;
+type Counts = HashMap<u64, u32, RandomState>;
 
 /// A watch that is counted until this is dropped.
 pub(crate) struct WatchGuard {
@@ -26,8 +27,9 @@ impl Watches {
         if info.resource == "pods" && selects_one_node(query) {
             return None;
         }
-        let scope = scope(info, &info.namespace, &info.name);
-        *self.counts().entry(scope).or_default() += 1;
+        let mut counts = self.counts();
+        let scope = scope(&counts, info, &info.namespace, &info.name);
+        *counts.entry(scope).or_default() += 1;
         Some(WatchGuard { watches: self.clone(), scope })
     }
 
@@ -37,8 +39,9 @@ impl Watches {
         if counts.is_empty() {
             return 0;
         }
-        let count =
-            |namespace: &str, name: &str| counts.get(&scope(info, namespace, name)).map_or(0, |count| *count);
+        let count = |namespace: &str, name: &str| {
+            counts.get(&scope(&counts, info, namespace, name)).map_or(0, |count| *count)
+        };
         let mut sum = count("", "");
         if !info.namespace.is_empty() {
             sum += count(&info.namespace, "");
@@ -66,10 +69,8 @@ impl Drop for WatchGuard {
     }
 }
 
-fn scope(info: &RequestInfo, namespace: &str, name: &str) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (&info.group, &info.resource, namespace, name).hash(&mut hasher);
-    hasher.finish()
+fn scope(counts: &Counts, info: &RequestInfo, namespace: &str, name: &str) -> u64 {
+    counts.hasher().hash_one((&info.group, &info.resource, namespace, name))
 }
 
 fn selects_one_node(query: &Query) -> bool {

@@ -1,6 +1,7 @@
 //! Counts what each client costs this server: its requests, the size of its lists, its writes and its open watches.
 
 use crate::filters::bodies::UnwrittenBytes;
+use foldhash::fast::RandomState;
 use jiff::Timestamp;
 use json_tree::json;
 use schema::Tree;
@@ -23,8 +24,8 @@ const AGENT_CHARS_MAX: usize = 80;
 
 #[derive(Default)]
 pub(crate) struct Activity {
-    clients: Mutex<HashMap<String, Vec<Arc<Client>>>>,
-    writes: Mutex<HashMap<Arc<str>, BTreeMap<String, u64>>>,
+    clients: Mutex<HashMap<String, Vec<Arc<Client>>, RandomState>>,
+    writes: Mutex<HashMap<Arc<str>, BTreeMap<String, u64>, RandomState>>,
     watches: Mutex<Vec<Weak<Watch>>>,
     /// The watches that ended because they were too slow, and because their revision was compacted.
     cut: [AtomicU64; 2],

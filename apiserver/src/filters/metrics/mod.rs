@@ -18,6 +18,7 @@ pub(crate) use clients::{Clients, CountedRequest, Counts};
 
 use crate::resources::catalog::{Catalog, Kind, SubresourceInfo};
 use crate::resources::request::info::RequestInfo;
+use foldhash::fast::RandomState;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -210,7 +211,7 @@ impl Row {
 
 /// The request metrics of a server.
 pub(crate) struct Metrics {
-    rows: Mutex<HashMap<Key, Row>>,
+    rows: Mutex<HashMap<Key, Row, RandomState>>,
     /// The sum of the rows of kinds that are no longer served.
     retired: Mutex<Row>,
     mutating: AtomicI64,

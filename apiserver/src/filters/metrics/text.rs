@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn buckets_are_cumulative() {
         let metrics = Metrics::default();
-        let info = RequestInfo { verb: "get".into(), path: "/version".into(), ..RequestInfo::default() };
+        let info = RequestInfo::from(access::rbac::Attributes::path("get", "/version"));
         let labels = Labels::of(&info, None, false);
         for took in [1, 30, 90_000] {
             metrics.answered(

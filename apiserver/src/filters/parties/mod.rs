@@ -23,8 +23,10 @@ pub(crate) struct Slots(Arc<Queue>);
 /// The party of a user. An editor of a namespace can create any number of service accounts, so those of one namespace are one
 /// party.
 pub(crate) fn party(user: &UserInfo) -> &str {
-    let account = user.name.rsplit_once(':').filter(|_| user.name.starts_with("system:serviceaccount:"));
-    account.map_or(&user.name, |(namespace, _)| namespace)
+    if !user.name.starts_with("system:serviceaccount:") {
+        return &user.name;
+    }
+    &user.name[..memchr::memrchr(b':', user.name.as_bytes()).expect("the prefix has one")]
 }
 
 impl Slots {

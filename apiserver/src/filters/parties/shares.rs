@@ -2,6 +2,7 @@
 //! single large one always fits. Once all parties together hold the total, that limit is a sixteenth as high: a party that holds
 //! little is never refused.
 
+use foldhash::fast::RandomState;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -22,7 +23,7 @@ pub(crate) struct Share {
 #[derive(Default)]
 struct State {
     /// The parties that hold something.
-    held: HashMap<Arc<str>, usize>,
+    held: HashMap<Arc<str>, usize, RandomState>,
     total: usize,
 }
 

@@ -29,7 +29,7 @@ pub(super) async fn get(context: &Context, kind: &Arc<Kind>) -> ApiResult<Reply>
     }
     let entry = entry.clone();
     drop(view);
-    let converted = conversion::entry(&context.server, kind, &entry).await?;
+    let converted = Box::pin(conversion::entry(&context.server, kind, &entry)).await?;
     context.show_fresh(kind, accepted, 200, &converted)
 }
 

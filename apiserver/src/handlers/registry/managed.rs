@@ -74,7 +74,7 @@ pub(super) fn on_request(
 
 fn manager<'a>(context: &'a Context, options: &'a WriteOptions) -> Cow<'a, str> {
     if options.field_manager.is_empty() {
-        context.user_agent_manager().into()
+        context.user_agent_manager()
     } else {
         Cow::Borrowed(&options.field_manager)
     }

@@ -14,6 +14,7 @@ mod create;
 mod delete;
 mod delete_collection;
 mod get;
+mod lean;
 mod list;
 mod managed;
 mod owners;
@@ -37,6 +38,7 @@ pub(crate) use create::{check_namespace, create_tree};
 pub(crate) use managed::on_create as record_creator;
 
 use crate::handlers::history;
+use crate::polling::in_box;
 use crate::resources::catalog::Kind;
 use crate::resources::encoding::negotiate::{Accepted, Offer, Shape};
 use crate::resources::encoding::render::{Include, Renderer};
@@ -44,7 +46,6 @@ use crate::resources::encoding::reply::Reply;
 use crate::resources::status::ApiResult;
 use crate::resources::storage::codec::Content;
 use crate::state::context::Context;
-use crate::state::record::CreatedKey;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use kinds::Subresource;
@@ -83,23 +84,23 @@ pub(crate) async fn serve(
     )?;
     // Each handler is boxed; otherwise the future of a GET would be as large as that of the largest handler.
     let answer: BoxFuture<'_, ApiResult<Reply>> = match (target.verb, target.sub) {
-        (Verb::Get, Subresource::Scale) => Box::pin(scale::get(context, kind)),
-        (Verb::Update, Subresource::Scale) => Box::pin(scale::update(context, kind, bytes)),
-        (Verb::Patch, Subresource::Scale) => Box::pin(scale::patch(context, kind, bytes)),
-        (Verb::Create, Subresource::Binding) => Box::pin(pods::bind(context, kind, bytes)),
-        (Verb::Create, Subresource::Eviction) => Box::pin(pods::evict(context, kind, bytes)),
-        (Verb::Create, Subresource::Token) => Box::pin(token::create(context, kind, bytes)),
+        (Verb::Get, Subresource::Scale) => in_box(|| scale::get(context, kind)),
+        (Verb::Update, Subresource::Scale) => in_box(|| scale::update(context, kind, bytes)),
+        (Verb::Patch, Subresource::Scale) => in_box(|| scale::patch(context, kind, bytes)),
+        (Verb::Create, Subresource::Binding) => in_box(|| pods::bind(context, kind, bytes)),
+        (Verb::Create, Subresource::Eviction) => in_box(|| pods::evict(context, kind, bytes)),
+        (Verb::Create, Subresource::Token) => in_box(|| token::create(context, kind, bytes)),
         (Verb::Get, _) if context.query.first("history").is_some() => {
-            Box::pin(history::report(context, kind))
+            in_box(|| history::report(context, kind))
         }
-        (Verb::Get, _) => Box::pin(get::get(context, kind)),
-        (Verb::List, _) => Box::pin(list::list(context, kind)),
-        (Verb::Watch, _) => Box::pin(watch::watch(context, kind)),
-        (Verb::Create, _) => Box::pin(create::create(context, kind, bytes)),
-        (Verb::Update, sub) => Box::pin(update::update(context, kind, sub, bytes)),
-        (Verb::Patch, sub) => Box::pin(patch::patch(context, kind, sub, bytes)),
-        (Verb::Delete, _) => Box::pin(delete::delete(context, kind, bytes)),
-        (Verb::DeleteCollection, _) => Box::pin(delete_collection::delete_collection(context, kind, bytes)),
+        (Verb::Get, _) => in_box(|| get::get(context, kind)),
+        (Verb::List, _) => in_box(|| list::list(context, kind)),
+        (Verb::Watch, _) => in_box(|| watch::watch(context, kind)),
+        (Verb::Create, _) => in_box(|| create::create(context, kind, bytes)),
+        (Verb::Update, sub) => in_box(|| update::update(context, kind, sub, bytes)),
+        (Verb::Patch, sub) => in_box(|| patch::patch(context, kind, sub, bytes)),
+        (Verb::Delete, _) => in_box(|| delete::delete(context, kind, bytes)),
+        (Verb::DeleteCollection, _) => in_box(|| delete_collection::delete_collection(context, kind, bytes)),
     };
     answer.await
 }
@@ -135,7 +136,7 @@ impl Context {
             Include::Metadata
         };
         let (codec, forms) = (&self.server.codec, &self.server.forms);
-        Ok(Renderer { codec, forms, kind, accepted, include, now: self.now })
+        Ok(Renderer { codec, forms, kind, accepted, include, now: self.now, is_lean: false })
     }
 
     /// A response with one object.
@@ -175,9 +176,8 @@ impl Context {
     ) -> ApiResult<Reply> {
         match written {
             WriteOutcome::Created(entry) => {
-                let mut reply = self.show_fresh(kind, accepted, 201, entry)?;
-                reply.extensions_mut().insert(CreatedKey(entry.object.key.clone()));
-                Ok(reply)
+                self.created.get_or_init(|| entry.object.key.name.clone());
+                self.show_fresh(kind, accepted, 201, entry)
             }
             WriteOutcome::Updated(entry) => self.show_fresh(kind, accepted, 200, entry),
             WriteOutcome::Only(tree, created) => {

@@ -274,7 +274,7 @@ impl Step {
         }
         path += &format!("/{}", resource.plural);
         let (one, query) = (format!("{path}/{}", percent::component(&self.key.name)), &context.query);
-        let manager = query.first("fieldManager").map_or_else(|| context.user_agent_manager(), str::to_owned);
+        let manager = query.first("fieldManager").map_or_else(|| context.user_agent_manager(), Into::into);
         let validation = query.first("fieldValidation").unwrap_or("Warn");
         let options = format!(
             "fieldManager={}&fieldValidation={}",

@@ -10,6 +10,7 @@ mod translation;
 
 use crate::resources::status::GroupResource;
 use bytes::Bytes;
+use foldhash::quality::RandomState;
 use kinds::apiextensions::{CustomStrategy, Scale};
 use kinds::resource::version_rank;
 use kinds::{Gates, Resource, Strategy};
@@ -18,6 +19,7 @@ use schema::{Schema, Tree};
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
+use std::hash::BuildHasher as _;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -306,8 +308,9 @@ pub struct Catalog {
     /// The feature gates, which decide about some kinds and fields.
     pub gates: Gates,
     kinds: Vec<Arc<Kind>>,
-    /// Indexes of kinds, sorted by [`path`].
-    index: Vec<usize>,
+    /// The hash of the [`path`] of each kind with its index, sorted.
+    index: Vec<(u64, usize)>,
+    hasher: RandomState,
     groups: Vec<(String, String)>,
     /// Documents that describe this catalog, by name, made when they are first asked for.
     documents: Mutex<HashMap<String, Bytes>>,
@@ -338,8 +341,10 @@ impl Catalog {
     }
 
     fn new(kinds: Vec<Arc<Kind>>, gates: Gates) -> Self {
-        let mut index: Vec<usize> = (0..kinds.len()).collect();
-        index.sort_by_key(|&at| path(&kinds[at].resource));
+        let hasher = RandomState::default();
+        let mut index =
+            Vec::from_iter(kinds.iter().map(|kind| hasher.hash_one(path(&kind.resource))).zip(0..));
+        index.sort_unstable();
         let groups: HashSet<(&str, &str)> =
             kinds.iter().map(|kind| (kind.resource.group.as_str(), kind.resource.version.as_str())).collect();
         let mut groups: Vec<(String, String)> =
@@ -352,7 +357,7 @@ impl Catalog {
                 version.clone(),
             )
         });
-        Self { gates, kinds, index, groups, documents: Mutex::default() }
+        Self { gates, kinds, index, hasher, groups, documents: Mutex::default() }
     }
 
     /// The same catalog with other custom resources. `changes` contains the new versions of each changed resource by its
@@ -385,9 +390,10 @@ impl Catalog {
 
     /// The served resource at a path.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Kind>> {
-        let found =
-            self.index.binary_search_by(|&at| path(&self.kinds[at].resource).cmp(&(plural, group, version)));
-        found.ok().map(|place| &self.kinds[self.index[place]])
+        let hash = self.hasher.hash_one((plural, group, version));
+        let from = &self.index[self.index.partition_point(|(own, _)| *own < hash)..];
+        let mut same = from.iter().take_while(|(own, _)| *own == hash).map(|(_, at)| &self.kinds[*at]);
+        same.find(|kind| path(&kind.resource) == (plural, group, version))
     }
 
     /// The kind of an object, given its `apiVersion` and `kind`.

@@ -83,14 +83,16 @@ impl Format {
 
     fn from_media_type(text: &str) -> Option<Self> {
         let known = [Self::Json, Self::Protobuf, Self::Yaml];
-        known.into_iter().find(|format| format.media_type().eq_ignore_ascii_case(text))
+        known
+            .into_iter()
+            .find(|format| format.media_type() == text || format.media_type().eq_ignore_ascii_case(text))
     }
 }
 
 /// The first check of an `Accept` header, which ignores parameters. Upstream's
 /// router makes it and has its own error text.
 pub fn route_accepts(accept: &str, listable: bool) -> ApiResult<()> {
-    if accept.is_empty() {
+    if accept.is_empty() || first_format(accept).is_some() {
         return Ok(());
     }
     let known = |clause: &str| {
@@ -102,6 +104,16 @@ pub fn route_accepts(accept: &str, listable: bool) -> ApiResult<()> {
     }
     let types = if listable { format!("{OBJECT_TYPES}, {STREAM_TYPES}") } else { OBJECT_TYPES.to_owned() };
     Err(ApiError::NoRepresentation(types))
+}
+
+/// The format that a header without parameters begins with, as those of most clients do. No other range then precedes it.
+fn first_format(accept: &str) -> Option<Format> {
+    [Format::Json, Format::Protobuf].into_iter().find(|format| {
+        let rest = accept.strip_prefix(format.media_type());
+        rest.is_some_and(|rest| {
+            rest.is_empty() || (rest.starts_with(',') && !rest.as_bytes().contains(&b';'))
+        })
+    })
 }
 
 struct Clause<'a> {
@@ -151,6 +163,9 @@ pub fn negotiate_custom(accept: &str, offer: Offer) -> ApiResult<Accepted> {
 }
 
 fn select(accept: &str, offer: Offer, allows: fn(&Accepted) -> bool) -> ApiResult<Accepted> {
+    if let Some(accepted) = first_format(accept).map(|format| Accepted { format, ..PLAIN }).filter(allows) {
+        return Ok(accepted);
+    }
     if accept.trim().is_empty() {
         return Ok(PLAIN);
     }
@@ -199,8 +214,12 @@ pub fn body_format(content_type: &str) -> ApiResult<Format> {
     if content_type.is_empty() {
         return Ok(Format::Json);
     }
-    let media = content_type.split(';').next().unwrap_or_default().trim();
-    Format::from_media_type(media).ok_or_else(|| ApiError::UnsupportedMediaType(OBJECT_TYPES.to_owned()))
+    Format::from_media_type(without_parameters(content_type))
+        .ok_or_else(|| ApiError::UnsupportedMediaType(OBJECT_TYPES.to_owned()))
+}
+
+fn without_parameters(media: &str) -> &str {
+    media[..memchr::memchr(b';', media.as_bytes()).unwrap_or(media.len())].trim()
 }
 
 /// How a PATCH body is applied.
@@ -218,7 +237,7 @@ pub enum PatchType {
 
 /// The type of a patch with this `Content-Type`.
 pub fn patch_type(content_type: &str) -> ApiResult<PatchType> {
-    match content_type.split(';').next().unwrap_or_default().trim() {
+    match without_parameters(content_type) {
         "application/json-patch+json" => Ok(PatchType::Json),
         "application/merge-patch+json" => Ok(PatchType::Merge),
         "application/strategic-merge-patch+json" => Ok(PatchType::Strategic),
@@ -239,6 +258,34 @@ mod tests {
             Err(error) => error.code().to_string(),
         };
         assert_eq!(got, expect, "{accept}");
+    }
+
+    /// A leading blank changes no range, and keeps `first_format` from reading the header.
+    #[test]
+    fn the_first_format_is_the_one_that_sorting_finds() {
+        let (json, protobuf) = (Format::Json.media_type(), Format::Protobuf.media_type());
+        let ends = [
+            "",
+            "x",
+            ",",
+            ", */*",
+            ";q=0.1",
+            ",application/yaml",
+            ",application/yaml;q=2",
+            ";pretty=1",
+            ",application/json",
+        ];
+        for first in [json, protobuf, "application/yaml", "*/*", "text/html"] {
+            for accept in ends.iter().flat_map(|one| ends.map(|other| format!("{first}{one}{other}"))) {
+                let read = |accept: &str| {
+                    let offers = [ALL, Offer { watch: true, ..ALL }];
+                    let chosen = offers
+                        .map(|offer| (negotiate(accept, offer).ok(), negotiate_custom(accept, offer).ok()));
+                    (route_accepts(accept, false).is_ok(), chosen)
+                };
+                assert_eq!(read(&accept), read(&format!(" {accept}")), "{accept}");
+            }
+        }
     }
 
     #[test]

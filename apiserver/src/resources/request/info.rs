@@ -5,32 +5,17 @@
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/request`.
 
 use crate::resources::request::query::Query;
+use access::rbac::Attributes;
+use std::ops::{Deref, DerefMut};
 
 /// The target of a request, for authorization and dispatch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestInfo {
-    /// Whether the path is below `/api/VERSION` or `/apis/GROUP/VERSION`.
-    pub is_resource: bool,
-    /// The path after percent-decoding.
-    pub path: String,
-    /// The Kubernetes verb for resources (`get`, `list`, `watch`, …), otherwise the HTTP method in lower
-    /// case.
-    pub verb: String,
-    /// `api` or `apis`.
-    pub prefix: String,
-    /// The API group; empty for the core group.
-    pub group: String,
-    pub version: String,
-    /// The namespace; empty for cluster scope. For a Namespace object, its name.
-    pub namespace: String,
+    /// What authorizers get, without the selectors. The path is percent-decoded, and the namespace of a Namespace is its name.
+    /// These fields are read as fields of the target.
+    pub attributes: Attributes,
     /// Whether the resource is below `namespaces/NAME/`.
     pub in_namespace: bool,
-    /// The plural name of the resource.
-    pub resource: String,
-    /// The subresource; empty for none.
-    pub subresource: String,
-    /// The name of the object; for collections empty, or the name from a `metadata.name` field selector.
-    pub name: String,
     /// The name in the path.
     pub path_name: String,
     /// Path segments after the subresource (proxy paths).
@@ -46,9 +31,9 @@ const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 /// Parses a request. `path` must be percent-decoded.
 pub fn parse(method: &str, path: &str, query: &Query) -> RequestInfo {
-    let mut info =
-        RequestInfo { path: path.to_owned(), verb: method.to_ascii_lowercase(), ..RequestInfo::default() };
-    let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
+    let mut info = RequestInfo::default();
+    info.path = path.to_owned();
+    let parts = segments(path);
     let rest = match parts.as_slice() {
         ["api", version, rest @ ..] if !rest.is_empty() => {
             info.version = (*version).to_owned();
@@ -59,16 +44,30 @@ pub fn parse(method: &str, path: &str, query: &Query) -> RequestInfo {
             info.version = (*version).to_owned();
             rest
         }
-        ["kontiki", "v1", "store"] => return RequestInfo { is_report_stream: query.flag("watch"), ..info },
-        _ => return info,
+        other => {
+            info.verb = method.to_ascii_lowercase();
+            info.is_report_stream = other == ["kontiki", "v1", "store"] && query.flag("watch");
+            return info;
+        }
     };
-    info.prefix = parts[0].to_owned();
     info.is_resource = true;
     info.verb = verb_of(method).to_owned();
     let rest = strip_watch(rest, &mut info);
     read_target(rest, &mut info);
     adjust_verb(method, query, &mut info);
     info
+}
+
+/// The parts between the slashes of a path, without the slashes at its ends.
+fn segments(path: &str) -> Vec<&str> {
+    // The longest path of a resource has nine.
+    let (path, mut parts, mut start) = (path.trim_matches('/'), Vec::with_capacity(9), 0);
+    for end in memchr::memchr_iter(b'/', path.as_bytes()) {
+        parts.push(&path[start..end]);
+        start = end + 1;
+    }
+    parts.push(&path[start..]);
+    parts
 }
 
 fn verb_of(method: &str) -> &'static str {
@@ -135,6 +134,26 @@ fn name_in_selector(selector: &str) -> Option<String> {
     fields.required("metadata.name").filter(|name| !name.is_empty()).map(str::to_owned)
 }
 
+impl From<Attributes> for RequestInfo {
+    fn from(attributes: Attributes) -> Self {
+        Self { in_namespace: !attributes.namespace.is_empty(), attributes, ..Self::default() }
+    }
+}
+
+impl Deref for RequestInfo {
+    type Target = Attributes;
+
+    fn deref(&self) -> &Attributes {
+        &self.attributes
+    }
+}
+
+impl DerefMut for RequestInfo {
+    fn deref_mut(&mut self) -> &mut Attributes {
+        &mut self.attributes
+    }
+}
+
 impl RequestInfo {
     /// Whether the request has no time limit.
     pub fn is_long_running(&self) -> bool {
@@ -179,6 +198,7 @@ mod tests {
         check("DELETE /apis/apps/v1/namespaces/a/deployments", "deletecollection apps/v1 ns=a deployments");
         check("GET /api/v1/pods?fieldSelector=metadata.name%3Dx", "list v1 ns= pods x");
         check("GET /apis/apps/v1", "path get /apis/apps/v1");
+        check("GET //api/v1/namespaces//pods/p//", "get v1 ns= pods p");
         check("POST /healthz", "path post /healthz");
     }
 }

@@ -4,6 +4,7 @@
 
 use crate::resources::status::{ApiError, ApiResult};
 use schema::go::quote;
+use std::borrow::Cow;
 use values::percent;
 
 /// Decoded query parameters, in their original order.
@@ -19,10 +20,13 @@ impl Query {
 
     /// Parses the text after `?`.
     pub fn parse(raw: &str) -> Self {
+        if raw.is_empty() {
+            return Self::default();
+        }
         let pairs =
             raw.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')).filter_map(|pair| {
                 let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-                Some((decode(key, true)?, decode(value, true)?))
+                Some((decode(key, true)?.into_owned(), decode(value, true)?.into_owned()))
             });
         Self(pairs.collect())
     }
@@ -86,13 +90,13 @@ fn number_error(function: &str, text: &str, kind: &std::num::IntErrorKind) -> St
 }
 
 /// Decodes percent-encoding; `None` if an escape sequence is invalid.
-pub fn decode(text: &str, plus_is_space: bool) -> Option<String> {
-    if !text.contains(['%', '+']) {
-        return Some(text.to_owned());
+pub fn decode(text: &str, plus_is_space: bool) -> Option<Cow<'_, str>> {
+    if memchr::memchr2(b'%', b'+', text.as_bytes()).is_none() {
+        return Some(text.into());
     }
     let text = if plus_is_space { text.replace('+', " ") } else { text.to_owned() };
     let bytes = percent::decode_strict(&text, |_| true).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    Some(String::from_utf8_lossy(&bytes).into_owned().into())
 }
 
 #[cfg(test)]

@@ -136,15 +136,14 @@ fn split(api_version: &str) -> (String, String) {
 /// The context of a create request of the API server itself.
 fn context(server: &Arc<State>, kind: &Kind, object: &Tree) -> Context {
     let namespace = tree::str_at(object, "metadata.namespace").to_owned();
-    let info = RequestInfo {
+    let attributes = access::rbac::Attributes {
         is_resource: true,
         verb: "create".into(),
         group: kind.resource.group.clone(),
         version: kind.resource.version.clone(),
-        in_namespace: !namespace.is_empty(),
         namespace,
         resource: kind.resource.plural.clone(),
-        ..RequestInfo::default()
+        ..Default::default()
     };
-    Context::of_server(server, info)
+    Context::of_server(server, RequestInfo::from(attributes))
 }

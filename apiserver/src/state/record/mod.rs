@@ -29,7 +29,6 @@ use http::header::{HeaderValue, USER_AGENT};
 use http::{HeaderMap, Uri};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt as _;
-use mvcc::Key;
 use schema::Tree;
 use std::net::{IpAddr, Ipv6Addr};
 use std::pin::Pin;
@@ -41,11 +40,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Longest time that a response keeps its seats while it is sent, so that clients that do not read cannot hold all of them.
 const SENDING_SEATS_MAX: Duration = Duration::from_secs(10);
-
-/// The key of a created object, in the extensions of the response: the request path does not contain its
-/// name.
-#[derive(Clone)]
-pub(crate) struct CreatedKey(pub(crate) Key);
 
 /// Keeps a request recorded as running while its upgraded connection is open. The task that serves the
 /// connection holds one clone, another is in the extensions of the response.
@@ -93,9 +87,10 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    pub(crate) fn new(server: Arc<State>, audit_id: HeaderValue) -> Self {
+    /// The record is boxed, because it is large and passes through several futures.
+    pub(crate) fn new(server: Arc<State>, audit_id: HeaderValue) -> Box<Self> {
         let began = server.seams.clock.now();
-        Self {
+        Box::new(Self {
             server,
             audit_id,
             began,
@@ -116,7 +111,7 @@ impl Record {
             watched: None,
             client: None,
             traced: None,
-        }
+        })
     }
 
     /// Records what the request asks for, and counts it as in flight.
@@ -156,15 +151,16 @@ impl Record {
             self.server.metrics.activity.lists.count(&[&user.name, program, &info.resource, &info.namespace]);
         }
         let Some(audit) = &self.server.config.audit else { return };
-        self.draft = audit.begin(RequestFacts {
+        let arrival = RequestFacts {
             audit_id: self.audit_id.clone(),
             uri: uri.clone(),
             info: info.clone(),
             user: user.clone(),
             sources: sources(headers, peer),
             user_agent: headers.get(USER_AGENT).cloned(),
-            at: clock::now(&self.server.seams),
-        });
+            at: clock::timestamp(self.began),
+        };
+        self.draft = audit.begin(arrival, peer.is_none());
     }
 
     pub(crate) fn audit_id(&self) -> &HeaderValue {
@@ -227,10 +223,10 @@ impl Record {
         }
     }
 
-    /// Records which object the request body has, if any.
-    pub(crate) fn set_sent_object(&mut self, object: Option<audit::ObjectIdentity>) {
-        if let (Some(draft), Some(object)) = (&mut self.draft, object) {
-            draft.set_sent(object);
+    /// Records which object the request body has, and the name of a created object.
+    pub(crate) fn set_object(&mut self, sent: Option<audit::ObjectIdentity>, created: Option<Arc<str>>) {
+        if let Some(draft) = &mut self.draft {
+            draft.set_object(sent.unwrap_or_default(), created);
         }
     }
 
@@ -242,26 +238,28 @@ impl Record {
     }
 
     /// Records the response in metrics and audit log, and returns it.
-    pub(crate) async fn finish(mut self, mut reply: Reply, failure: Option<Tree>, panicked: bool) -> Reply {
-        let code = reply.status().as_u16();
+    pub(crate) async fn finish(
+        mut self: Box<Self>,
+        mut reply: Reply,
+        failure: Option<Tree>,
+        panicked: bool,
+    ) -> Reply {
+        let (code, ended) = (reply.status().as_u16(), self.server.seams.clock.now());
         let (granted, share) = (self.granted.take(), std::mem::take(&mut self.share));
         self.is_answered = true;
         if let Some(flows) = &self.flows {
             flows.add_headers(reply.headers_mut());
         }
         if let Some(labels) = &self.labels {
-            let whole = self.server.seams.clock.now().saturating_sub(self.began);
+            let whole = ended.saturating_sub(self.began);
             let took = Latency { whole, waited: self.waited };
             self.server.metrics.answered(labels, code, (!self.is_stream).then_some(took));
             reply = self.charge(reply, whole);
         }
         self.send_trace(code);
-        if let (Some(draft), Some(CreatedKey(key))) = (&mut self.draft, reply.extensions().get()) {
-            draft.set_name(key);
-        }
         let streams = self.is_stream && failure.is_none();
         if streams {
-            self.write_event(Stage::ResponseStarted, code, None, None);
+            self.write_event(Stage::ResponseStarted, code, None, None, ended);
             if let Some(labels) = &self.labels {
                 self.server.metrics.streams(labels, 1);
             }
@@ -275,10 +273,10 @@ impl Record {
         let stage = if panicked { Stage::Panic } else { Stage::ResponseComplete };
         if self.draft.as_ref().is_some_and(|draft| draft.decision.level >= Level::Request) {
             let server = self.server.clone();
-            let writing = self.write_with_bodies(stage, &share, reply, failure.as_ref());
-            reply = Box::pin(server.bodies.run(&share, writing)).await;
+            let writing = Box::pin(self.write_with_bodies(stage, &share, reply, failure.as_ref()));
+            reply = server.bodies.run(&share, writing).await;
         } else {
-            self.write_event(stage, code, failure.as_ref(), None);
+            self.write_event(stage, code, failure.as_ref(), None, ended);
         }
         let is_streamed =
             reply.extensions().get::<Streamed>().is_some() && reply.body().size_hint().exact().is_none();
@@ -310,7 +308,7 @@ impl Record {
                 Content::Unreadable => {}
             }
         }
-        self.write_event(stage, parts.status.as_u16(), failure, tree.as_ref());
+        self.write_event(stage, parts.status.as_u16(), failure, tree.as_ref(), self.server.seams.clock.now());
         Reply::from_parts(parts, body)
     }
 
@@ -348,11 +346,18 @@ impl Record {
         }
     }
 
-    fn write_event(&self, stage: Stage, code: u16, status: Option<&Tree>, response: Option<&Tree>) {
+    fn write_event(
+        &self,
+        stage: Stage,
+        code: u16,
+        status: Option<&Tree>,
+        response: Option<&Tree>,
+        at: Duration,
+    ) {
         let (Some(audit), Some(draft)) = (&self.server.config.audit, &self.draft) else { return };
         let request = self.sent.as_ref().and_then(RequestBody::tree);
         let outcome = ResponseFacts { code, status, request: request.as_ref(), response };
-        audit.record(draft, stage, Some(&outcome), clock::now(&self.server.seams));
+        audit.record(draft, stage, Some(&outcome), clock::timestamp(at));
     }
 }
 
@@ -383,13 +388,14 @@ impl RequestBody {
 
 /// A long-running request whose response has started. When it is dropped, the request has ended.
 struct StreamRecord {
-    record: Record,
+    record: Box<Record>,
     code: u16,
 }
 
 impl Drop for StreamRecord {
     fn drop(&mut self) {
-        self.record.write_event(Stage::ResponseComplete, self.code, None, None);
+        let now = self.record.server.seams.clock.now();
+        self.record.write_event(Stage::ResponseComplete, self.code, None, None, now);
         if let Some(labels) = &self.record.labels {
             self.record.server.metrics.streams(labels, -1);
         }
@@ -439,10 +445,13 @@ fn for_a_time(granted: SeatGuard) -> impl Unpin + Send {
 
 /// The client addresses from the proxy headers, and the peer of the connection.
 fn sources(headers: &HeaderMap, peer: Option<IpAddr>) -> SourceAddresses {
-    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let forwarded = header("x-forwarded-for").split(',').filter_map(|part| part.trim().parse().ok());
     // Requests of components in this process have no connection; upstream's components use the loopback
     // address.
     let peer = peer.unwrap_or(IpAddr::V6(Ipv6Addr::LOCALHOST));
+    if !headers.keys().any(|name| name.as_str().starts_with("x-")) {
+        return SourceAddresses { forwarded: Vec::new(), peer };
+    }
+    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let forwarded = header("x-forwarded-for").split(',').filter_map(|part| part.trim().parse().ok());
     SourceAddresses { forwarded: forwarded.chain(header("x-real-ip").parse().ok()).collect(), peer }
 }
