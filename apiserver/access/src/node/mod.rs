@@ -11,7 +11,7 @@ mod relations;
 pub mod restriction;
 
 pub use crate::user::node_identity as identity;
-pub use relations::Relations;
+pub use relations::{PodFilter, Pods, Relations};
 
 use crate::bootstrap;
 use crate::rbac::{Attributes, Decision};

@@ -15,24 +15,39 @@ const VOLUMES_WITH_SECRET_REF: [&str; 7] =
 /// Returns the objects in the pod's namespace that its node may read because of this pod. For a mirror pod these are
 /// none; otherwise a node could create one to get access to any Secret.
 pub(super) fn of_pod(pod: &Tree) -> BTreeSet<(RelatedKey, String)> {
+    of_kinds(pod, &[RelatedKey::Secret, RelatedKey::VolumeClaim, RelatedKey::ResourceClaim])
+}
+
+/// At least the objects of these kinds. Secrets and ConfigMaps are found together.
+fn of_kinds(pod: &Tree, kinds: &[RelatedKey]) -> BTreeSet<(RelatedKey, String)> {
     if is_mirror(pod) {
         return BTreeSet::new();
     }
     let spec = &pod["spec"];
     let mut found = References::default();
     found.add(RelatedKind::ServiceAccount, &spec["serviceAccountName"]);
-    for secret in items(&spec["imagePullSecrets"]) {
-        found.add(RelatedKind::Secret, &secret["name"]);
+    if kinds.contains(&RelatedKey::Secret) || kinds.contains(&RelatedKey::ConfigMap) {
+        for secret in items(&spec["imagePullSecrets"]) {
+            found.add(RelatedKind::Secret, &secret["name"]);
+        }
+        for list in ["initContainers", "containers", "ephemeralContainers"] {
+            items(&spec[list]).iter().for_each(|container| found.container(container));
+        }
+        items(&spec["volumes"]).iter().for_each(|volume| found.volume(volume));
     }
-    for list in ["initContainers", "containers", "ephemeralContainers"] {
-        items(&spec[list]).iter().for_each(|container| found.container(container));
+    if kinds.contains(&RelatedKey::VolumeClaim) {
+        let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+        items(&spec["volumes"]).iter().for_each(|volume| found.claim(volume, name));
     }
-    for volume in items(&spec["volumes"]) {
-        found.volume(volume);
-        found.claim(volume, pod["metadata"]["name"].as_str().unwrap_or_default());
+    if kinds.contains(&RelatedKey::ResourceClaim) {
+        found.resource_claims(pod);
     }
-    found.resource_claims(pod);
     found.0
+}
+
+/// Returns the names of the objects of one kind among those of [`of_pod`]. It looks only at the fields that can name one.
+pub(super) fn of_kind(pod: &Tree, kind: RelatedKey) -> impl Iterator<Item = String> {
+    of_kinds(pod, &[kind]).into_iter().filter_map(move |(found, name)| (found == kind).then_some(name))
 }
 
 /// Returns whether the pod represents a static pod.

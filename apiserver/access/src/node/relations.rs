@@ -1,10 +1,9 @@
-//! An index of the objects that are related to each node. It is updated with every change of an object.
+//! Decides which objects are related to a node.
 //!
-//! If pod `a` on node `n1` refers to Secret `s`, the entry `(n1, Secret, ns, s)` is counted up by one; deleting the pod
-//! counts it down. A volume is related to a node through its claim (`volume → claim → pod → node`), and the Secrets of
-//! a volume through the volume. The maps are persistent data structures, so that a clone is a pinned view.
+//! Pods are not indexed: a question reads the pods of its node, which are few, so a change of a pod costs nothing here. A volume is
+//! related to a node through its claim (`volume → claim → pod → node`), and the Secrets of a volume through the volume. The maps are
+//! persistent data structures, so that a clone is a pinned view of them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::{HashMap, HashSet};
@@ -19,28 +18,42 @@ const PROVISIONED: &str = "pvc-";
 /// Namespace and name.
 type Key = (Arc<str>, Arc<str>);
 
-/// The relations that the node authorizer reads.
+/// A key in the text of each pod that has the claim of an ephemeral volume, whose name is not in that text.
+const EPHEMERAL: &str = "ephemeral";
+/// A key in the text of each pod that names a claim.
+const CLAIM_NAME: &str = "claimName";
+
+/// The present pods.
+pub trait Pods {
+    /// Whether the pod exists and is bound to the node.
+    fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool;
+
+    /// Whether one of the pods that are bound to the node passes the test.
+    fn any(&self, node: &str, filter: PodFilter<'_>, test: &dyn Fn(&Tree) -> bool) -> bool;
+}
+
+/// The pods that can pass a test.
+#[derive(Clone, Copy)]
+pub struct PodFilter<'a> {
+    /// Only those of this namespace must be tested.
+    pub namespace: Option<&'a str>,
+    /// A pod that has none of these strings as a key or a value does not pass, and need not be decoded.
+    pub strings: &'a [&'a str],
+}
+
+/// The relations that the node authorizer reads besides the pods. As a [`Graph`], it is a cluster without pods.
 #[derive(Clone, Default)]
 pub struct Relations {
-    pods: HashMap<Key, Arc<Pod>>,
-    /// Number of pods on a node that refer to an object.
-    named: HashMap<(Arc<str>, RelatedKey, Key), u32>,
     /// Volume names with the claim and the Secrets.
     volumes: HashMap<Arc<str>, Arc<Volume>>,
     /// The volumes with such a name that the built-in provisioner has not created.
     foreign: HashSet<Arc<str>>,
-    /// Secrets with the names of the volumes that need them.
-    volumes_by_secret: HashMap<Key, HashSet<Arc<str>>>,
+    /// Secrets with the claims of the volumes that need them, and the number of these volumes.
+    claims_by_secret: HashMap<Key, HashMap<Key, u32>>,
     /// Attachment names with the node.
     attachments: HashMap<Arc<str>, Arc<str>>,
     /// ResourceSlice names with the node.
     slices: HashMap<Arc<str>, Arc<str>>,
-}
-
-#[derive(PartialEq)]
-struct Pod {
-    node: Arc<str>,
-    names: BTreeSet<(RelatedKey, String)>,
 }
 
 struct Volume {
@@ -49,12 +62,9 @@ struct Volume {
 }
 
 impl Relations {
-    /// Adds or updates a Pod, PersistentVolume, VolumeAttachment or ResourceSlice.
+    /// Adds or updates a PersistentVolume, VolumeAttachment or ResourceSlice.
     pub fn upsert(&mut self, object: &Tree) {
         let key = key_of(object);
-        if object["kind"] == "Pod" {
-            return self.upsert_pod(key, object);
-        }
         self.remove(object);
         match object["kind"].as_str().unwrap_or_default() {
             "PersistentVolume" => self.add_volume(key.1, object),
@@ -68,7 +78,6 @@ impl Relations {
     pub fn remove(&mut self, object: &Tree) {
         let key = key_of(object);
         match object["kind"].as_str().unwrap_or_default() {
-            "Pod" => self.remove_pod(&key),
             "PersistentVolume" => self.remove_volume(&key.1),
             "VolumeAttachment" => drop(self.attachments.remove(&key.1)),
             "ResourceSlice" => drop(self.slices.remove(&key.1)),
@@ -76,32 +85,29 @@ impl Relations {
         }
     }
 
-    /// Adds or updates a pod. Most updates change only the status and return early.
-    fn upsert_pod(&mut self, key: Key, object: &Tree) {
-        let node: Arc<str> = object["spec"]["nodeName"].as_str().unwrap_or_default().into();
-        let pod = Pod { node, names: references::of_pod(object) };
-        if self.pods.get(&key).is_some_and(|stored| **stored == pod) {
-            return;
-        }
-        self.remove_pod(&key);
-        if pod.node.is_empty() {
-            return;
-        }
-        for (kind, name) in &pod.names {
-            let entry = (pod.node.clone(), *kind, (key.0.clone(), Arc::from(name.as_str())));
-            *self.named.entry(entry).or_default() += 1;
-        }
-        self.pods.insert(key, Arc::new(pod));
-    }
-
-    fn remove_pod(&mut self, key: &Key) {
-        let Some(pod) = self.pods.remove(key) else { return };
-        for (kind, name) in &pod.names {
-            let entry = (pod.node.clone(), *kind, (key.0.clone(), Arc::from(name.as_str())));
-            let count = self.named.get_mut(&entry).expect("counted when the pod was added");
-            *count -= 1;
-            if *count == 0 {
-                self.named.remove(&entry);
+    /// Returns whether the object is related to the node. The namespace is empty for cluster-scoped kinds.
+    pub fn relates_with(
+        &self,
+        pods: &dyn Pods,
+        node: &str,
+        kind: RelatedKind,
+        (namespace, name): (&str, &str),
+    ) -> bool {
+        match kind {
+            RelatedKind::Pod => pods.is_bound(node, namespace, name),
+            RelatedKind::Volume => self.may_have_copy(name) || self.has_volume(pods, node, name),
+            RelatedKind::VolumeAttachment => self.attachments.get(name).is_some_and(|on| &**on == node),
+            RelatedKind::ResourceSlice => self.slices.get(name).is_some_and(|on| &**on == node),
+            RelatedKind::Secret => {
+                is_named(pods, node, RelatedKey::Secret, (namespace, name))
+                    || self.has_volume_with(pods, node, &(namespace.into(), name.into()))
+            }
+            RelatedKind::ConfigMap
+            | RelatedKind::ServiceAccount
+            | RelatedKind::VolumeClaim
+            | RelatedKind::ResourceClaim => {
+                let kind = RelatedKey::of(kind).expect("a kind that pods name");
+                is_named(pods, node, kind, (namespace, name))
             }
         }
     }
@@ -117,10 +123,15 @@ impl Relations {
         let field = |name: &str| Arc::from(claim[name].as_str().unwrap_or_default());
         let secrets = references::secrets_of_volume(object).into_iter();
         let secrets: Vec<Key> = secrets.map(|(namespace, name)| (namespace.into(), name.into())).collect();
-        for secret in &secrets {
-            self.volumes_by_secret.entry(secret.clone()).or_default().insert(name.clone());
-        }
         let volume = Volume { claim: (field("namespace"), field("name")), secrets };
+        for secret in &volume.secrets {
+            *self
+                .claims_by_secret
+                .entry(secret.clone())
+                .or_default()
+                .entry(volume.claim.clone())
+                .or_default() += 1;
+        }
         self.volumes.insert(name, Arc::new(volume));
     }
 
@@ -128,16 +139,13 @@ impl Relations {
         self.foreign.remove(name);
         let Some(volume) = self.volumes.remove(name) else { return };
         for secret in &volume.secrets {
-            let Some(volumes) = self.volumes_by_secret.get_mut(secret) else { continue };
-            volumes.remove(name);
-            if volumes.is_empty() {
-                self.volumes_by_secret.remove(secret);
+            let claims = self.claims_by_secret.get_mut(secret).expect("counted when the volume was added");
+            let count = claims.remove(&volume.claim).expect("counted when the volume was added");
+            claims.extend((count > 1).then(|| (volume.claim.clone(), count - 1)));
+            if claims.is_empty() {
+                self.claims_by_secret.remove(secret);
             }
         }
-    }
-
-    fn is_named(&self, node: &str, kind: RelatedKey, key: Key) -> bool {
-        self.named.contains_key(&(Arc::from(node), kind, key))
     }
 
     /// A node reads a volume before it replaces or removes a copy, and has to learn that the volume is on another node or no
@@ -147,34 +155,45 @@ impl Relations {
         name.starts_with(PROVISIONED) && !self.foreign.contains(name)
     }
 
-    fn has_volume(&self, node: &str, name: &str) -> bool {
-        let volume = self.volumes.get(name);
-        volume.is_some_and(|volume| self.is_named(node, RelatedKey::VolumeClaim, volume.claim.clone()))
+    fn has_volume(&self, pods: &dyn Pods, node: &str, name: &str) -> bool {
+        let claim = self.volumes.get(name).map(|volume| &volume.claim);
+        claim
+            .is_some_and(|(namespace, name)| is_named(pods, node, RelatedKey::VolumeClaim, (namespace, name)))
+    }
+
+    /// Thousands of volumes can have one Secret, so the search starts at the pods.
+    fn has_volume_with(&self, pods: &dyn Pods, node: &str, secret: &Key) -> bool {
+        let Some(claims) = self.claims_by_secret.get(secret) else { return false };
+        pods.any(node, PodFilter { namespace: None, strings: &[CLAIM_NAME, EPHEMERAL] }, &|pod| {
+            references::of_kind(pod, RelatedKey::VolumeClaim)
+                .any(|claim| claims.contains_key(&(key_of(pod).0, claim.into())))
+        })
     }
 }
 
 impl Graph for Relations {
     fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool {
-        let key: Key = (namespace.into(), name.into());
-        match kind {
-            RelatedKind::Pod => self.pods.get(&key).is_some_and(|pod| &*pod.node == node),
-            RelatedKind::Volume => self.has_volume(node, name) || self.may_have_copy(name),
-            RelatedKind::VolumeAttachment => self.attachments.get(name).is_some_and(|on| &**on == node),
-            RelatedKind::ResourceSlice => self.slices.get(name).is_some_and(|on| &**on == node),
-            RelatedKind::Secret if self.is_named(node, RelatedKey::Secret, key.clone()) => true,
-            RelatedKind::Secret => {
-                let volumes = self.volumes_by_secret.get(&key);
-                volumes.is_some_and(|volumes| volumes.iter().any(|volume| self.has_volume(node, volume)))
-            }
-            RelatedKind::ConfigMap
-            | RelatedKind::ServiceAccount
-            | RelatedKind::VolumeClaim
-            | RelatedKind::ResourceClaim => {
-                let kind = RelatedKey::of(kind).expect("a kind that pods name");
-                self.is_named(node, kind, key)
-            }
-        }
+        self.relates_with(&NoPods, node, kind, (namespace, name))
     }
+}
+
+struct NoPods;
+
+impl Pods for NoPods {
+    fn is_bound(&self, _: &str, _: &str, _: &str) -> bool {
+        false
+    }
+
+    fn any(&self, _: &str, _: PodFilter<'_>, _: &dyn Fn(&Tree) -> bool) -> bool {
+        false
+    }
+}
+
+/// Whether a pod of the node refers to the object.
+fn is_named(pods: &dyn Pods, node: &str, kind: RelatedKey, (namespace, name): (&str, &str)) -> bool {
+    let strings: &[&str] = if kind == RelatedKey::VolumeClaim { &[name, EPHEMERAL] } else { &[name] };
+    let filter = PodFilter { namespace: Some(namespace), strings };
+    pods.any(node, filter, &|pod| references::of_kind(pod, kind).any(|found| found == name))
 }
 
 /// The rule of `api_objects::directories::is_own`.

@@ -19,8 +19,50 @@ fn pod(name: &str, node: &str, extra: Value) -> Tree {
     pod
 }
 
-fn relations() -> Relations {
-    let mut relations = Relations::default();
+#[derive(Default)]
+struct Cluster {
+    pods: Vec<Tree>,
+    relations: Relations,
+}
+
+impl Cluster {
+    fn upsert(&mut self, object: &Tree) {
+        self.remove(object);
+        self.relations.upsert(object);
+        self.pods.extend((object["kind"] == "Pod").then(|| object.clone()));
+    }
+
+    fn remove(&mut self, object: &Tree) {
+        self.relations.remove(object);
+        self.pods
+            .retain(|pod| object["kind"] != "Pod" || pod["metadata"]["name"] != object["metadata"]["name"]);
+    }
+}
+
+impl Pods for Cluster {
+    fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
+        let filter = PodFilter { namespace: Some(namespace), strings: &[name] };
+        self.any(node, filter, &|pod| pod["metadata"]["name"] == name)
+    }
+
+    fn any(&self, node: &str, filter: PodFilter<'_>, test: &dyn Fn(&Tree) -> bool) -> bool {
+        self.pods.iter().any(|pod| {
+            pod["spec"]["nodeName"] == node
+                && filter.namespace.is_none_or(|namespace| pod["metadata"]["namespace"] == namespace)
+                && filter.strings.iter().any(|string| pod.to_string().contains(&json!(string).to_string()))
+                && test(pod)
+        })
+    }
+}
+
+impl Graph for Cluster {
+    fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool {
+        self.relations.relates_with(self, node, kind, (namespace, name))
+    }
+}
+
+fn relations() -> Cluster {
+    let mut relations = Cluster::default();
     let own = pod(
         "own",
         "n1",
@@ -166,7 +208,7 @@ fn listing_pods_needs_a_selector_for_the_node() {
 #[test]
 fn relations_are_updated_with_the_objects() {
     let mut relations = relations();
-    let relates = |relations: &Relations| relations.relates("n1", RelatedKind::Secret, "ns", "own-secret");
+    let relates = |relations: &Cluster| relations.relates("n1", RelatedKind::Secret, "ns", "own-secret");
     let other = pod("other", "n1", json!({"imagePullSecrets": [{"name": "own-secret"}]}));
     relations.upsert(&other);
     relations.upsert(&other);
@@ -176,6 +218,28 @@ fn relations_are_updated_with_the_objects() {
     relations.remove(&other);
     assert!(!relates(&relations));
     relations.remove(&other);
+}
+
+#[test]
+fn a_secret_of_several_volumes_is_related_while_one_of_them_has_a_claim_of_the_node() {
+    let mut cluster = relations();
+    let volume = |name: &str, namespace: &str| {
+        let secret = json!({"namespace": "storage", "name": "shared"});
+        let csi = json!({"nodePublishSecretRef": secret, "nodeStageSecretRef": secret});
+        let spec = json!({"claimRef": {"namespace": namespace, "name": "own-e"}, "csi": csi});
+        json!({"kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec})
+    };
+    let steps =
+        [("a", "other", false), ("b", "ns", true), ("c", "ns", true), ("b", "other", true), ("c", "", false)];
+    for (name, namespace, is_related) in steps {
+        cluster.upsert(&volume(name, namespace));
+        assert_eq!(
+            cluster.relates("n1", RelatedKind::Secret, "storage", "shared"),
+            is_related,
+            "{name} {namespace}"
+        );
+        assert!(!cluster.relates("n2", RelatedKind::Secret, "storage", "shared"));
+    }
 }
 
 #[test]

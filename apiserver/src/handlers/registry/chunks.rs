@@ -1,12 +1,13 @@
 //! Sends large lists in chunks while they are encoded, so that a response needs the memory of a chunk and not
 //! of the whole list. Decides which lists are sent in chunks.
 
+use super::lean;
 use super::remaining::{Interruption, Remaining, stored_bytes};
 use crate::filters::bodies::{Outlet, PASS_BYTES_MAX, Streamed};
 use crate::resources::catalog::Kind;
 use crate::resources::encoding::layout::{self, Layout};
 use crate::resources::encoding::negotiate::{Accepted, Format};
-use crate::resources::encoding::render::ListMeta;
+use crate::resources::encoding::render::{ListMeta, Renderer};
 use crate::resources::encoding::reply::{self, Reply};
 use crate::resources::status::ApiResult;
 use crate::state::context::Context;
@@ -34,6 +35,7 @@ struct Chunks {
     context: Context,
     kind: Arc<Kind>,
     accepted: Accepted,
+    is_lean: bool,
     layout: Layout,
     items: Remaining,
     /// Items that are encoded, but too few for a chunk.
@@ -49,9 +51,10 @@ pub(super) async fn list(
     items: Vec<Arc<Entry>>,
     meta: &ListMeta,
 ) -> ApiResult<Reply> {
-    let (renderer, has_lengths) = (context.renderer(kind, accepted)?, layout::has_lengths(accepted));
+    let (is_lean, has_lengths) = (lean::is_asked(context, accepted), layout::has_lengths(accepted));
+    let renderer = Renderer { is_lean, ..context.renderer(kind, accepted)? };
     if stored_bytes(&items) < if has_lengths { STREAM_PROTOBUF_FROM } else { STREAM_FROM } {
-        return Ok(context.reply(200, accepted, renderer.list(&items, meta)?));
+        return Ok(lean::marked(context.reply(200, accepted, renderer.list(&items, meta)?), is_lean));
     }
     let encoder = context.accepts_gzip().then(|| GzEncoder::new(Vec::new(), Compression::new(1)));
     let (is_packed, revision) = (encoder.is_some(), kind.translation.is_none().then_some(meta.revision));
@@ -70,6 +73,7 @@ pub(super) async fn list(
         context: context.clone(),
         kind: kind.clone(),
         accepted,
+        is_lean,
         layout,
         items,
         begun: Vec::new(),
@@ -86,7 +90,7 @@ pub(super) async fn list(
     let body = Body::from_stream(ReceiverStream::new(pieces));
     let mut reply = reply::stream(200, accepted.format.media_type(), body, is_packed);
     reply.extensions_mut().insert(Streamed);
-    Ok(reply)
+    Ok(lean::marked(reply, is_lean))
 }
 
 impl Chunks {
@@ -135,8 +139,9 @@ impl Chunks {
     }
 
     fn chunk(&mut self, count: usize, bytes: usize) -> ApiResult<Bytes> {
-        let (renderer, mut out) =
-            (self.context.renderer(&self.kind, self.accepted)?, std::mem::take(&mut self.begun));
+        let renderer =
+            Renderer { is_lean: self.is_lean, ..self.context.renderer(&self.kind, self.accepted)? };
+        let mut out = std::mem::take(&mut self.begun);
         out.reserve(bytes + bytes / 8);
         let (mut entries, mut written) = (self.items.iter().take(count), 0);
         // Defaults and columns can make an item much larger than it is stored.
@@ -163,8 +168,10 @@ impl Chunks {
             }
             out = std::mem::take(encoder.get_mut());
         }
-        // Only the length of a chunk is counted.
-        out.shrink_to(out.len() + out.len() / 4);
+        // Only the length of a chunk is counted for a client on the network.
+        if !self.is_lean {
+            out.shrink_to(out.len() + out.len() / 4);
+        }
         Ok(out.into())
     }
 }

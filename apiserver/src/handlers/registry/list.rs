@@ -391,11 +391,7 @@ pub(super) fn candidates<'a>(
     }
     match (selection.attribute(), after) {
         (Some((name, value)), None) if mvcc::is_indexed(&selection.resource, name, value) => {
-            let wanted = selection.namespace.clone();
-            let found = view.by_attribute(&selection.resource, name, value);
-            Box::new(found.filter(move |entry| {
-                wanted.as_ref().is_none_or(|namespace| *namespace == entry.object.key.namespace)
-            }))
+            Box::new(view.by_attribute_in(&selection.resource, namespace, name, value))
         }
         _ => Box::new(view.list(&selection.resource, namespace, after)),
     }

@@ -7,12 +7,13 @@
 mod events;
 
 use super::get::revision;
+use super::lean;
 use super::list::{Selection, candidates};
 use super::pod_facts;
 use super::propose::{linearizable, view_at_least};
 use super::remaining::{Interruption, Remaining, stored_bytes};
 use super::socket;
-use crate::filters::bodies::{ClientGone, Outlet, PASS_BYTES_MAX};
+use crate::filters::bodies::{ClientGone, Outlet, PASS_BYTES_MAX, WhenWoken};
 use crate::filters::metrics::activity::{CutReason, Watch};
 use crate::handlers::custom::{self, DefinitionState, conversion};
 use crate::handlers::history::Horizon;
@@ -24,10 +25,13 @@ use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
 use axum::body::Body;
 use events::Event;
+use futures::FutureExt as _;
 use http::header::{CONTENT_TYPE, HeaderValue};
-use mvcc::{Change, ChangeKind, Entry, Interest, Key, Revision, View};
+use mvcc::{Change, ChangeKind, Compacted, Entry, Interest, Key, Revision, View};
 use raft_store::{WatchEnd, Watcher};
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -50,27 +54,45 @@ pub(super) async fn watch(context: &Context, kind: &Arc<Kind>) -> ApiResult<Repl
     let silent = matches!(accepted.shape, Shape::PartialList(_));
     let horizon = Horizon::of(context, &selection.resource);
     let start = start(context, &selection, &horizon).await?;
-    let (outlet, receiver) = context.outlet();
-    let stream = Stream {
-        reported: reported(context, &outlet),
-        context: context.clone(),
-        kind: kind.clone(),
-        accepted,
-        node: pod_facts::NodeReader::of(context, kind, selection.options.fields.required("spec.nodeName")),
-        selection,
-        horizon,
-        outlet,
-        deadline: Instant::now() + limit,
-        first: true,
+    let is_lean = context.upgrade.is_none() && lean::is_asked(context, accepted);
+    let send = |outlet: Outlet| {
+        let stream = Stream {
+            reported: reported(context, &outlet),
+            context: context.clone(),
+            kind: kind.clone(),
+            accepted,
+            is_lean,
+            node: pod_facts::NodeReader::of(
+                context,
+                kind,
+                selection.options.fields.required("spec.nodeName"),
+            ),
+            selection,
+            horizon,
+            outlet,
+            deadline: Instant::now() + limit,
+            first: AtomicBool::new(true),
+        };
+        if !matches!(start, Start::State(_)) {
+            stream.release();
+        }
+        let sending = panics::contained("request", "watch", async move {
+            // A watch with the accepted format of a partial list gets a stream without events, as in upstream.
+            if silent { stream.wait().await } else { stream.run(start).await }
+        });
+        sending.map(drop).boxed()
     };
-    tokio::spawn(panics::contained("request", "watch", async move {
-        // A watch with the accepted format of a partial list gets a stream without events, as in upstream.
-        if silent { stream.wait().await } else { stream.run(start).await }
-    }));
-    if let Some(upgrade) = &context.upgrade {
-        return Ok(socket::serve(&context.headers, upgrade.clone(), accepted.format, receiver));
-    }
-    let mut reply = Reply::new(Body::from_stream(ReceiverStream::new(receiver)));
+    let body = if is_lean {
+        Outlet::inline(send)
+    } else {
+        let (outlet, receiver) = context.outlet();
+        tokio::spawn(send(outlet));
+        if let Some(upgrade) = &context.upgrade {
+            return Ok(socket::serve(&context.headers, upgrade.clone(), accepted.format, receiver));
+        }
+        Body::from_stream(ReceiverStream::new(receiver))
+    };
+    let mut reply = lean::marked(Reply::new(body), is_lean);
     let media = match accepted.format {
         Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
         _ => "application/json",
@@ -147,6 +169,13 @@ enum Stop {
     Stalled { bytes: usize, after: Option<Revision> },
 }
 
+/// What interrupts the changes of a watch.
+enum Interrupt {
+    Defined,
+    Bookmark,
+    End,
+}
+
 impl From<ClientGone> for Stop {
     fn from(_: ClientGone) -> Self {
         Self::Ended
@@ -157,6 +186,7 @@ struct Stream {
     context: Context,
     kind: Arc<Kind>,
     accepted: Accepted,
+    is_lean: bool,
     selection: Selection,
     /// Set for a node that watches the pods of other nodes.
     node: Option<pod_facts::NodeReader>,
@@ -165,7 +195,7 @@ struct Stream {
     reported: Arc<Watch>,
     deadline: Instant,
     /// Whether no event has been sent yet. Only the first Table has column definitions.
-    first: bool,
+    first: AtomicBool,
 }
 
 impl Stream {
@@ -186,7 +216,7 @@ impl Stream {
         }
     }
 
-    async fn run(mut self, start: Start) {
+    async fn run(self, start: Start) {
         let (store, epoch) = (self.context.server.store.clone(), self.context.epoch);
         let reset =
             futures::future::OptionFuture::from(epoch.map(|epoch| Box::pin(store.epoch_ended(epoch))));
@@ -199,7 +229,7 @@ impl Stream {
         let _: Result<(), Stop> = self.fail(&ApiError::Expired { text, resume: None }).await;
     }
 
-    async fn follow(&mut self, start: Start) -> Result<(), Stop> {
+    async fn follow(&self, start: Start) -> Result<(), Stop> {
         let after = match start {
             Start::Error(error) => return self.fail(&error).await,
             Start::After(revision) => revision,
@@ -223,14 +253,14 @@ impl Stream {
                 () = self.context.server.stopping.cancelled() => return Err(Stop::Ended),
             }
         }
-        match store.watch(self.interest(), after) {
+        match self.watcher(after) {
             Ok(watcher) => self.send_changes_at_pace(watcher).await,
             Err(compacted) => self.fail(&too_old(after, compacted.oldest)).await,
         }
     }
 
     /// Sends the changes. While the client does not read, it waits without a watcher, which would keep old versions in memory.
-    async fn send_changes_at_pace(&mut self, mut watcher: Watcher) -> Result<(), Stop> {
+    async fn send_changes_at_pace(&self, mut watcher: Watcher) -> Result<(), Stop> {
         loop {
             let Err(Stop::Stalled { bytes, after }) = self.send_changes(&mut watcher).await else {
                 return Ok(());
@@ -238,10 +268,20 @@ impl Stream {
             let after = after.unwrap_or_else(|| watcher.progress());
             drop(watcher);
             self.room_at_last(bytes).await?;
-            watcher = match self.context.server.store.watch(self.interest(), after) {
+            watcher = match self.watcher(after) {
                 Ok(watcher) => watcher,
                 Err(_) => return self.end(WatchEnd::Lagged { resume: after }).await,
             };
+        }
+    }
+
+    fn watcher(&self, after: Revision) -> Result<Watcher, Compacted> {
+        let interest = self.interest();
+        let name = self.selection.name.as_ref().filter(|_| matches!(interest, Interest::Resource(_)));
+        let watcher = self.context.server.store.watch(interest, after)?;
+        match name {
+            Some(name) => watcher.named(name),
+            None => Ok(watcher),
         }
     }
 
@@ -267,7 +307,7 @@ impl Stream {
         }
     }
 
-    async fn send_state(&mut self, view: View) -> Result<(), Stop> {
+    async fn send_state(&self, view: View) -> Result<(), Stop> {
         let revision = view.revision();
         let mut remaining = match self.initial_objects(view).await {
             Ok(remaining) => remaining,
@@ -345,7 +385,7 @@ impl Stream {
         Ok(change)
     }
 
-    async fn send_changes(&mut self, watcher: &mut Watcher) -> Result<(), Stop> {
+    async fn send_changes(&self, watcher: &mut Watcher) -> Result<(), Stop> {
         let stopping = self.context.server.stopping.clone();
         let mut bookmark = tokio::time::interval(Duration::from_secs(BOOKMARK_SECONDS));
         bookmark.reset();
@@ -355,23 +395,61 @@ impl Stream {
         let mut defined = self.context.server.defined.subscribe();
         defined.mark_changed();
         let mut progress_due = watcher.progress_due();
+        let has_bookmarks = self.selection.options.bookmarks;
         loop {
-            tokio::select! {
-                changes = watcher.next() => match changes {
-                    Ok(changes) => self.send_batch(changes, watcher).await?,
-                    Err(end) => return self.end(end).await,
-                },
-                Ok(()) = defined.changed(), if self.kind.custom.is_some() => self.send_batch(Vec::new(), watcher).await?,
-                Ok(()) = progress_due.changed(), if self.selection.options.bookmarks => bookmark.reset_immediately(),
-                _ = bookmark.tick(), if self.selection.options.bookmarks => self.send_bookmark(watcher.progress()).await?,
-                () = tokio::time::sleep_until(last_bookmark), if !sent_last => {
-                    sent_last = true;
+            let interrupt = pin!(async {
+                tokio::select! {
+                    biased;
+                    () = tokio::time::sleep_until(last_bookmark), if !sent_last => {
+                        sent_last = true;
+                        Interrupt::Bookmark
+                    }
+                    () = tokio::time::sleep_until(self.deadline) => Interrupt::End,
+                    () = self.outlet.closed() => Interrupt::End,
+                    () = stopping.cancelled() => Interrupt::End,
+                    Ok(()) = defined.changed(), if self.kind.custom.is_some() => Interrupt::Defined,
+                    _ = bookmark.tick(), if has_bookmarks => Interrupt::Bookmark,
+                    Ok(()) = progress_due.changed(), if has_bookmarks => {
+                        bookmark.reset();
+                        Interrupt::Bookmark
+                    }
+                }
+            });
+            match self.send_until(WhenWoken::new(interrupt), watcher).await? {
+                Interrupt::Defined => self.send_batch(Vec::new(), watcher).await?,
+                Interrupt::Bookmark => {
+                    // The bookmark covers the changes that have caused it.
+                    self.send_next(watcher.try_next(), watcher).await?;
                     self.send_bookmark(watcher.progress()).await?;
                 }
-                () = tokio::time::sleep_until(self.deadline) => return Err(Stop::Ended),
-                () = self.outlet.closed() => return Err(Stop::Ended),
-                () = stopping.cancelled() => return Err(Stop::Ended),
+                Interrupt::End => return Err(Stop::Ended),
             }
+        }
+    }
+
+    async fn send_until(
+        &self,
+        mut interrupt: impl Future<Output = Interrupt> + Unpin,
+        watcher: &mut Watcher,
+    ) -> Result<Interrupt, Stop> {
+        loop {
+            tokio::select! {
+                biased;
+                interrupt = &mut interrupt => return Ok(interrupt),
+                changes = watcher.next() => self.send_next(changes, watcher).await?,
+            }
+        }
+    }
+
+    async fn send_next(
+        &self,
+        changes: Result<Vec<Arc<Change>>, WatchEnd>,
+        watcher: &mut Watcher,
+    ) -> Result<(), Stop> {
+        match changes {
+            Ok(changes) if changes.is_empty() => Ok(()),
+            Ok(changes) => self.send_batch(changes, watcher).await,
+            Err(end) => self.end(end).await,
         }
     }
 
@@ -380,7 +458,7 @@ impl Stream {
     }
 
     /// Sends changes, and ends the watch if its definition has changed or is gone.
-    async fn send_batch(&mut self, mut changes: Vec<Arc<Change>>, watcher: &mut Watcher) -> Result<(), Stop> {
+    async fn send_batch(&self, mut changes: Vec<Arc<Change>>, watcher: &mut Watcher) -> Result<(), Stop> {
         let state = self.definition().await;
         match state {
             DefinitionState::Same => {}
@@ -408,7 +486,7 @@ impl Stream {
         if state == DefinitionState::Same { Ok(()) } else { Err(Stop::Ended) }
     }
 
-    async fn end(&mut self, end: WatchEnd) -> Result<(), Stop> {
+    async fn end(&self, end: WatchEnd) -> Result<(), Stop> {
         let activity = &self.context.server.metrics.activity;
         match end {
             WatchEnd::Gone { resume, oldest } => {
@@ -421,7 +499,7 @@ impl Stream {
         Err(Stop::Ended)
     }
 
-    async fn send_change(&mut self, change: &Change) -> Result<(), Stop> {
+    async fn send_change(&self, change: &Change) -> Result<(), Stop> {
         if !self.selection.in_scope(change.key()) {
             return Ok(());
         }
@@ -438,7 +516,7 @@ impl Stream {
     }
 
     /// Sends a change whose selected fields are known.
-    async fn send_known(&mut self, change: &Change) -> Result<(), Stop> {
+    async fn send_known(&self, change: &Change) -> Result<(), Stop> {
         let is_large = stored_bytes(change.previous.iter().chain([&change.entry])) > PASS_BYTES_MAX;
         let select = || {
             let before = match &change.previous {

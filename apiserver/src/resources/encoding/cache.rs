@@ -32,7 +32,7 @@ pub(crate) struct Cache<K, V = Bytes> {
 }
 
 struct Shard<K, V> {
-    entries: HashMap<K, Entry<V>>,
+    entries: HashMap<K, Entry<V>, foldhash::fast::RandomState>,
     order: VecDeque<K>,
     bytes: usize,
 }
@@ -47,7 +47,7 @@ struct Entry<V> {
 impl<K: Hash + Eq + Copy, V: Clone + Weight> Cache<K, V> {
     /// An empty cache with a bound in bytes.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        let shard = || Shard { entries: HashMap::new(), order: VecDeque::new(), bytes: 0 };
+        let shard = || Shard { entries: HashMap::default(), order: VecDeque::new(), bytes: 0 };
         let shards = (0..SHARDS).map(|_| Mutex::new(shard())).collect();
         Self {
             shards,

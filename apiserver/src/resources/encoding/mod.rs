@@ -7,6 +7,7 @@ pub(crate) mod forms;
 pub(crate) mod frames;
 mod indented;
 pub(crate) mod layout;
+mod lean;
 pub(crate) mod negotiate;
 pub(crate) mod protobuf;
 pub(crate) mod render;

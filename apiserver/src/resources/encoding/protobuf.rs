@@ -108,14 +108,13 @@ fn no_message() -> ApiError {
 
 /// Encodes a watch event with its length before it.
 pub fn event(word: &str, object: &[u8]) -> Bytes {
-    let mut raw = Vec::with_capacity(object.len() + 16);
-    field(1, object, &mut raw);
-    let mut message = Vec::with_capacity(raw.len() + 16);
-    field(1, word.as_bytes(), &mut message);
-    field(2, &raw, &mut message);
-    let mut out = Vec::with_capacity(message.len() + 4);
-    out.extend_from_slice(&u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes());
-    out.extend_from_slice(&message);
+    let raw_bytes = field_length(object.len());
+    let bytes = field_length(word.len()) + field_length(raw_bytes);
+    let mut out = Vec::with_capacity(bytes + 4);
+    out.extend_from_slice(&u32::try_from(bytes).unwrap_or(u32::MAX).to_be_bytes());
+    field(1, word.as_bytes(), &mut out);
+    field_start(2, raw_bytes, &mut out);
+    field(1, object, &mut out);
     out.into()
 }
 

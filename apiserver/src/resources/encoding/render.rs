@@ -6,7 +6,7 @@
 use crate::resources::catalog::Kind;
 use crate::resources::encoding::forms::{Form, FormKey, Forms};
 use crate::resources::encoding::negotiate::{Accepted, Format, Shape};
-use crate::resources::encoding::{indented, yaml};
+use crate::resources::encoding::{indented, lean, yaml};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::codec::{Codec, Content};
 use bytes::Bytes;
@@ -77,6 +77,8 @@ pub struct Renderer<'a> {
     pub include: Include,
     /// The time for ages in Tables.
     pub now: Timestamp,
+    /// Whether lists and events have the [lean form](api_objects::lean).
+    pub is_lean: bool,
 }
 
 impl Renderer<'_> {
@@ -174,7 +176,11 @@ impl Renderer<'_> {
             Shape::Full => (self.kind.list_kind().into_owned(), self.kind.api_version.as_str()),
         };
         let none = empty && self.accepted.shape != Shape::Full;
-        let (open, tail): (&str, &[u8]) = if none { ("null", b"}") } else { ("[", b"]}") };
+        let (open, tail): (&str, &[u8]) = match (none, self.is_lean) {
+            (true, _) => ("null", b"}"),
+            (false, true) => ("[", b"\n]}"),
+            (false, false) => ("[", b"]}"),
+        };
         let mut metadata = meta.tree();
         // Upstream's lists of custom resources always have this field.
         if self.kind.custom.is_some() && self.accepted.shape == Shape::Full && meta.resume.is_none() {
@@ -190,6 +196,9 @@ impl Renderer<'_> {
     pub fn write_item(&self, index: usize, content: Content<'_>, out: &mut Vec<u8>) -> ApiResult<()> {
         if index > 0 {
             out.push(b',');
+        }
+        if self.is_lean {
+            out.push(b'\n');
         }
         match self.accepted.shape {
             Shape::Table(beta) => self.write_row(content, beta, out),
@@ -260,7 +269,13 @@ impl Renderer<'_> {
             Content::Tree(_) => true,
         };
         if is_as_stored {
-            return self.codec.write(self.kind, content, item, out);
+            let start = out.len();
+            self.codec.write(self.kind, content, item, out)?;
+            if let Some(object) = self.to_make_lean(content) {
+                let end = out.len() - (object.bytes.len() - object.metadata.end as usize);
+                lean::remove_managed_fields(out, start..end);
+            }
+            return Ok(());
         }
         let whole = self.form(content, Form::Json, || {
             crate::resources::storage::exact::bytes(|json| self.codec.write(self.kind, content, false, json))
@@ -272,6 +287,13 @@ impl Renderer<'_> {
             out.extend_from_slice(&whole);
         }
         Ok(())
+    }
+
+    /// The stored object, if its managed fields are to be left out and its metadata is written as it is stored.
+    fn to_make_lean<'a>(&self, content: Content<'a>) -> Option<&'a mvcc::Object> {
+        let Content::Entry(entry, _) = content else { return None };
+        (self.is_lean && entry.object.sealing.is_none() && !self.codec.is_too_deep(entry))
+            .then_some(&entry.object)
     }
 
     /// The internal Go type of the kind, for two error messages.
@@ -290,6 +312,7 @@ impl Renderer<'_> {
         }
         let mut out = Vec::with_capacity(match (self.accepted.shape, content) {
             (Shape::Full, Content::Entry(entry, _)) => entry.object.bytes.len() + EVENT_BYTES,
+            (Shape::Partial(_), Content::Entry(entry, _)) => entry.object.metadata.len() + 2 * EVENT_BYTES,
             _ => 1024,
         });
         out.extend_from_slice(b"{\"type\":\"");
@@ -323,12 +346,14 @@ impl Renderer<'_> {
     }
 
     fn write_partial(&self, content: Content<'_>, beta: bool, out: &mut Vec<u8>) -> ApiResult<()> {
-        let version = meta_version(beta);
-        out.extend_from_slice(
-            format!("{{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"{version}\",\"metadata\":")
-                .as_bytes(),
-        );
+        out.extend_from_slice(br#"{"kind":"PartialObjectMetadata","apiVersion":""#);
+        out.extend_from_slice(meta_version(beta).as_bytes());
+        out.extend_from_slice(br#"","metadata":"#);
+        let start = out.len();
         self.write_metadata(content, out)?;
+        if self.to_make_lean(content).is_some() {
+            lean::remove_managed_fields(out, start..out.len());
+        }
         out.push(b'}');
         Ok(())
     }

@@ -10,7 +10,6 @@ use crate::resources::encoding::render;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::codec::Content;
 use bytes::Bytes;
-use futures::FutureExt as _;
 use mvcc::{Entry, Revision};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -39,7 +38,7 @@ impl Event<'_> {
 
 impl Stream {
     /// Encodes and sends an event. If it does not fit into the room, this returns its size.
-    pub(super) async fn try_send(&mut self, room: Room, event: Event<'_>) -> Result<Option<usize>, Stop> {
+    pub(super) async fn try_send(&self, room: Room, event: Event<'_>) -> Result<Option<usize>, Stop> {
         let is_costly = event.expected_bytes() > PASS_BYTES_MAX;
         let frame = self.encoded(self.context.step(is_costly, || self.frame(event)).await);
         if !room.fits(frame.len()) {
@@ -49,23 +48,25 @@ impl Stream {
     }
 
     /// Encodes an event. Events for changes are cached and shared with other watches; those of the initial
-    /// state are not.
+    /// state are not, and neither are lean ones, which cost less than the cache.
     fn frame(&self, Event { word, entry, revision, is_change }: Event<'_>) -> ApiResult<Bytes> {
         let mut renderer = self.context.renderer(&self.kind, self.accepted)?;
-        // A watch lasts long: ages in tables refer to the time of the event.
-        renderer.now = clock::now(&self.context.server.seams);
+        let (is_table, first) = (matches!(self.accepted.shape, Shape::Table(_)), self.first.load(Relaxed));
+        renderer.is_lean = self.is_lean;
+        if is_table {
+            // A watch lasts long: ages in tables refer to the time of the event.
+            renderer.now = clock::now(&self.context.server.seams);
+        }
         let is_reduced = self.node.as_ref().is_some_and(|node| node.hides(entry));
         let make = || match is_reduced {
-            true => {
-                renderer.event(word, Content::Tree(&pod_facts::of(renderer, entry, revision)?), self.first)
-            }
-            false => renderer.event(word, Content::Entry(entry, revision), self.first),
+            true => renderer.event(word, Content::Tree(&pod_facts::of(renderer, entry, revision)?), first),
+            false => renderer.event(word, Content::Entry(entry, revision), first),
         };
-        if !is_change {
+        if !is_change || self.is_lean {
             return make();
         }
-        let table = matches!(self.accepted.shape, Shape::Table(_)).then(|| TableFrame {
-            first: self.first,
+        let table = is_table.then(|| TableFrame {
+            first,
             include: renderer.include,
             second: renderer.now.as_second(),
         });
@@ -75,14 +76,18 @@ impl Stream {
     }
 
     pub(super) fn bookmark(&self, revision: Revision, initial_end: bool) -> ApiResult<Bytes> {
-        self.context.renderer(&self.kind, self.accepted)?.bookmark(revision, initial_end, self.first)
+        self.context.renderer(&self.kind, self.accepted)?.bookmark(
+            revision,
+            initial_end,
+            self.first.load(Relaxed),
+        )
     }
 
-    pub(super) async fn send_bookmark(&mut self, revision: Revision) -> Result<(), Stop> {
+    pub(super) async fn send_bookmark(&self, revision: Revision) -> Result<(), Stop> {
         self.send_small(self.bookmark(revision, false)).await
     }
 
-    pub(super) async fn fail(&mut self, error: &ApiError) -> Result<(), Stop> {
+    pub(super) async fn fail(&self, error: &ApiError) -> Result<(), Stop> {
         self.release();
         self.send_at_last(render::error_event(error, self.accepted)).await?;
         Err(Stop::Ended)
@@ -94,27 +99,27 @@ impl Stream {
     }
 
     /// Sends an event without an object.
-    pub(super) async fn send_small(&mut self, frame: ApiResult<Bytes>) -> Result<(), Stop> {
+    pub(super) async fn send_small(&self, frame: ApiResult<Bytes>) -> Result<(), Stop> {
         let frame = self.encoded(frame);
         let room = self.room(frame.len()).await?;
         self.send(room, frame)
     }
 
     /// Sends an event without an object, however long the client needs.
-    pub(super) async fn send_at_last(&mut self, frame: Bytes) -> Result<(), Stop> {
+    pub(super) async fn send_at_last(&self, frame: Bytes) -> Result<(), Stop> {
         let room = self.room_at_last(frame.len()).await?;
         self.send(room, frame)
     }
 
-    fn send(&mut self, room: Room, frame: Bytes) -> Result<(), Stop> {
-        self.first = false;
+    fn send(&self, room: Room, frame: Bytes) -> Result<(), Stop> {
+        self.first.store(false, Relaxed);
         self.reported.blocked_ms.store(0, Relaxed);
         Ok(self.outlet.send(room, frame)?)
     }
 
     /// Waits for room. A client that takes long stalls the watch.
     pub(super) async fn room(&self, bytes: usize) -> Result<Room, Stop> {
-        if let Some(room) = self.outlet.room(bytes).now_or_never() {
+        if let Some(room) = self.outlet.room_now(bytes) {
             return Ok(room?);
         }
         let patience = if self.context.memory.is_some() { STALL_AFTER } else { Duration::MAX };
