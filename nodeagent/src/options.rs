@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use json_tree::Value;
@@ -91,6 +92,9 @@ pub struct Options {
     pub capacity: Capacity,
     /// Cancelled when the host shuts down. The agent then ends its pods, and stops.
     pub host_stopping: CancellationToken,
+    /// Turns the interval of the lease into the time until its next renewal. In the process of a server, the renewal can
+    /// share a sync with those of the server.
+    pub until_renewal: fn(Duration) -> Duration,
     /// The metrics that the agent updates.
     pub metrics: Metrics,
 }
@@ -206,6 +210,7 @@ impl Options {
             moved_server: None,
             capacity: Capacity::default(),
             host_stopping: CancellationToken::new(),
+            until_renewal: std::convert::identity,
             metrics: Metrics::default(),
         }
     }

@@ -58,6 +58,7 @@ impl Agent {
             agent: client.clone(),
             proxy: worker.client("kube-proxy"),
             is_separate: false,
+            is_of_server: false,
             tls: serving.borrow().clone(),
             renewed: Some(renewed),
             moved_server: Some(moved_server),

@@ -137,6 +137,8 @@ pub(super) struct Clients {
     pub(super) proxy: kube::Client,
     /// Whether the cluster's DNS and Services are left to other processes.
     pub(super) is_separate: bool,
+    /// Whether the node runs in the process of a server.
+    pub(super) is_of_server: bool,
     pub(super) tls: nodeagent::ServerTls,
     /// Later certificates of the node agent.
     pub(super) renewed: Option<watch::Receiver<nodeagent::ServerTls>>,
@@ -168,6 +170,7 @@ impl Clients {
             agent: client::local(api, UserInfo::node(&node.name), "kubelet", None),
             proxy: client::local(api, UserInfo::authenticated(users::PROXY, &[]), "kube-proxy", None),
             is_separate: false,
+            is_of_server: true,
             tls,
             renewed: Some(renewed),
             moved_server: None,
@@ -206,6 +209,10 @@ pub(super) fn spawn(
     host::spawn_report(tasks, &clients, (&node, metrics), stop);
     options.pod_mtu = netproxy::routes::mtu(node.address).ok();
     options.images = prepare_pulls(&node, cluster)?;
+    // If all nodes renewed their leases at the same instant, a large cluster would have bursts.
+    if clients.is_of_server {
+        options.until_renewal = |every| apiserver::until_renewal(jiff::Timestamp::now(), every);
+    }
     options.tls = Some(clients.tls);
     options.renewed_tls = clients.renewed;
     options.moved_server = clients.moved_server;

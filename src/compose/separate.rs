@@ -126,6 +126,7 @@ pub async fn agent(
         agent: client.clone(),
         proxy: client,
         is_separate: true,
+        is_of_server: false,
         tls,
         renewed: None,
         moved_server: None,

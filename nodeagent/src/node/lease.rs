@@ -25,14 +25,19 @@ const DURATION_SECONDS: i32 = 40;
 const NAMESPACE: &str = "kube-node-lease";
 
 /// Renews the lease until `shutdown`.
-pub async fn run(client: Client, node: Node, shutdown: CancellationToken) {
+pub async fn run(
+    client: Client,
+    node: Node,
+    until_renewal: fn(Duration) -> Duration,
+    shutdown: CancellationToken,
+) {
     let mut last: Option<Value> = None;
     loop {
         let renewed = request::within(request::SHORT, renew(&client, &node, last.take())).await;
         let pause = match renewed {
             Ok(lease) => {
                 last = Some(lease);
-                RENEW_EVERY
+                until_renewal(RENEW_EVERY)
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to renew node lease, retrying");
@@ -101,7 +106,12 @@ mod tests {
         });
         let mut node = Node::default();
         node.metadata.name = Some("n".into());
-        tokio::spawn(run(Client::new(kube::Client::new(service, "default")), node, CancellationToken::new()));
+        tokio::spawn(run(
+            Client::new(kube::Client::new(service, "default")),
+            node,
+            |every| every,
+            CancellationToken::new(),
+        ));
         let first = requests.recv().await.expect("a request");
         let second = tokio::time::timeout(Duration::from_secs(12), requests.recv()).await;
         assert!(second.ok().flatten().is_some_and(|second| second - first >= request::SHORT));

@@ -121,7 +121,12 @@ impl Dependents {
             (node.metadata.uid.clone(), Arc::clone(shared), node.clone(), stop.clone());
         let task = tokio::spawn(async move {
             let renewing = ::runtime::panics::retrying("node-lease", || {
-                lease::run(shared.objects.client().clone(), node.clone(), stop.clone())
+                lease::run(
+                    shared.objects.client().clone(),
+                    node.clone(),
+                    shared.options.until_renewal,
+                    stop.clone(),
+                )
             });
             let restoring = async {
                 while is_successor && let Err(error) = restore(&shared).await {
