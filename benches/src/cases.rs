@@ -3,6 +3,7 @@
 mod custom;
 mod deployments;
 mod idle;
+mod idle_disk;
 mod instructions;
 mod kinds;
 mod lists;
@@ -48,6 +49,7 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
         .await;
         case(table, options, &[instructions::CASE], async |table| instructions::run(options, table).await)
             .await;
+        case(table, options, &idle_disk::ROWS, async |table| idle_disk::run(options, table).await).await;
         case(table, options, &network::CASES, async |table| network::run(options, table).await).await;
         scheduler::run(options, None, table).await;
         for volume in volumes::VOLUMES {

@@ -25,6 +25,8 @@ const ROWS: &[Row] = &[
     ("cluster_server_rss", 0, "", "", "", Some(80.0)),
     ("cluster_agent_rss", 0, "", "", "", Some(40.0)),
     ("idle_rss", 0, "310", "", "", Some(60.0)),
+    ("idle_disk", 0, "", "", "", Some(150.0)),
+    ("idle_disk_process", 0, "", "", "", Some(150.0)),
     ("idle_cpu", 0, "2.4", "", "", None),
     ("count_get_configmap", 0, "", "", "", Some(45.0)),
     ("count_create_configmap", 0, "", "", "", Some(150.0)),

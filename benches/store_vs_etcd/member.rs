@@ -89,6 +89,10 @@ async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
         .membership()
         .wait_for(|members| members.iter().filter(|member| member.is_voter).count() == addresses.len())
         .await?;
+    // As in a new cluster of servers.
+    while member == MemberId(1) && store.raise_feature_level().await.is_err() {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     Ok(store)
 }
 

@@ -4,10 +4,12 @@
 //! without power. Mounted again, it shows the data that had reached the disk. The kernel still writes back its cache of
 //! the loop device, so a device with a volatile cache is not simulated.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use nix::sys::stat::{major, minor};
 use tempfile::TempDir;
 
 /// The programs that create and cut a disk, and their Debian packages.
@@ -54,6 +56,16 @@ impl Disk {
         run("mount", &["-o", "loop", &self.image().to_string_lossy(), &self.root().to_string_lossy()])?;
         self.mounted = true;
         Ok(())
+    }
+
+    /// Writes what the kernel has cached, and returns the number of bytes that the device has received so far.
+    pub fn written_bytes(&self) -> Result<u64> {
+        run("sync", &["-f", &self.root().to_string_lossy()])?;
+        let device = std::fs::metadata(self.root())?.dev();
+        let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
+        let statistics = std::fs::read_to_string(path)?;
+        let sectors: u64 = statistics.split_whitespace().nth(6).context("no written sectors")?.parse()?;
+        Ok(sectors * 512)
     }
 
     /// Cuts the power: from now on every access fails, and data that was not synced is lost.

@@ -211,7 +211,7 @@ impl Drop for Local {
 }
 
 /// The image archives of the examples, which are built once and kept in the cache.
-fn images() -> Result<PathBuf> {
+pub fn images() -> Result<PathBuf> {
     let images = cache()?.join("images");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/images/build");
     let built = Command::new("sh").arg(script).arg(&images).status().context("examples/images/build")?;

@@ -57,6 +57,14 @@ pub fn machine_cpu() -> anyhow::Result<Duration> {
     Ok(Duration::from_millis((user + nice + system + interrupts + soft_interrupts) * 10))
 }
 
+/// The bytes of the page cache that a process has changed so far, as iotop reports them.
+pub fn written_bytes(pid: u32) -> anyhow::Result<u64> {
+    let counters = read(pid, "io")?;
+    let line =
+        counters.lines().find_map(|line| line.strip_prefix("write_bytes:")).context("no write_bytes")?;
+    Ok(line.trim().parse()?)
+}
+
 /// Resident memory of all processes in MB (10^6 bytes, as in upstream's figures).
 pub fn rss_mb(pids: &[u32]) -> anyhow::Result<f64> {
     let mut bytes = 0;

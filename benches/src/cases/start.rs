@@ -76,7 +76,11 @@ pub(super) struct Cluster<'a> {
 impl<'a> Cluster<'a> {
     /// Also returns the seconds until all nodes were Ready.
     pub(super) fn create(kontiki: &'a Path, flags: &[&str]) -> anyhow::Result<(Self, f64)> {
-        let (cluster, began) = (Self { kontiki, data: tempfile::tempdir()? }, Instant::now());
+        Self::create_in(&std::env::temp_dir(), kontiki, flags)
+    }
+
+    pub(super) fn create_in(folder: &Path, kontiki: &'a Path, flags: &[&str]) -> anyhow::Result<(Self, f64)> {
+        let (cluster, began) = (Self { kontiki, data: tempfile::tempdir_in(folder)? }, Instant::now());
         cluster.run("create", flags)?;
         Ok((cluster, began.elapsed().as_secs_f64()))
     }
