@@ -111,7 +111,7 @@ impl Generation {
     /// Adds the records after `known`, which is the end of the extent so far, and makes them durable.
     pub(super) fn append(&self, known: Revision, records: &[RecentChange], extent: Extent) -> io::Result<()> {
         let has_removed = remove_after(&*self.tree()?, known)?;
-        if records.is_empty() && !has_removed {
+        if records.is_empty() && !has_removed && extent.from.revision < known {
             return self.write_extent(extent);
         }
         self.insert(records)?;

@@ -300,6 +300,24 @@ fn leases_are_only_in_the_memory() {
 }
 
 #[test]
+fn the_extent_follows_leases_across_a_restart() {
+    let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
+    rig.put("a", "one");
+    rig.put("a", "two");
+    let lease = mvcc::Object { key: Key::new(FLEETING[0], "default", "a"), ..object("a", "renewed") };
+    // The text of the extent keeps its length in most rounds, and grows in one.
+    for _ in 0..10 {
+        rig.past.write();
+        rig.commit(vec![Operation::Put(lease.clone())]);
+    }
+    rig.past.write();
+    rig.compact();
+    rig.restart();
+    let first = rig.past.reader().view_at(&[ALL], Revision(1)).unwrap().expect("the history has no gap");
+    assert_eq!(first.get(&key("a")).unwrap().object.bytes, "one");
+}
+
+#[test]
 fn the_index_tells_objects_apart_that_share_its_values() {
     let mut rig = Rig::new(Retention { age: DAY, bytes: 1 << 30 });
     // So many that each bucket has several values.

@@ -1,5 +1,6 @@
 //! Tests of the guarantees in docs/reference/guarantees.md, one file for each kind.
 
+mod batches;
 mod durability;
 pub(crate) mod fixture;
 mod killed;
