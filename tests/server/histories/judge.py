@@ -105,8 +105,9 @@ class Case:
                 'dry run', f'the reports differ in {[(line in preview.lines() and "dry", line) for line in lines]}'
             )
         for change in self.changes():
-            if change.revision <= self.previewed and self.is_primary(change.key) and not self.is_owed(change.key):
-                raise Fault('dry run', f'it has {change.what} {change.key}')
+            is_excused = self.is_owed(change.key) or self.is_late_status(change)
+            if change.revision <= self.previewed and self.is_primary(change.key) and not is_excused:
+                raise Fault('dry run', f'it has {change.what} {change.key}, as {change.user}')
 
     def lasting_faults(self):
         """Raises a fault that has happened, and returns those that the controllers may still repair."""
@@ -170,6 +171,14 @@ class Case:
         return bool(self.doomed & {key, *ancestors(self.before, key)}) or (
             key not in self.story.steps.own and any(family(tree) in self.busy - {None} for tree in self.trees(key))
         )
+
+    def is_late_status(self, change):
+        """Whether a controller has written only the status of a workload, after it repeated a failed attempt."""
+        before = self.before.get(change.key)
+        is_by_controller = change.what == 'updated' and change.user.startswith('system:')
+        if not is_by_controller or family(before) not in self.busy - {None}:
+            return False
+        return self.world.earlier(change.key, change.revision).get('spec') == before.get('spec')
 
     def is_said(self, kind, key):
         """Whether a warning says this kind of thing about an object or one of its owners."""
