@@ -282,6 +282,18 @@ fn unchanged_maps_stay_shared() {
 }
 
 #[test]
+fn a_stored_empty_list_is_removed_from_an_unchanged_map() {
+    let schema = schema::kind("", "v1", "ConfigMap").expect("a kind");
+    let stored = json!({"metadata": {"finalizers": [], "name": "a"}});
+    for old in [json_tree::parse_lazily(stored.to_string().into_bytes().into()).expect("JSON"), stored] {
+        let mut new = old.clone();
+        let completed = decode::complete(schema, &mut new, &old).expect("a ConfigMap");
+        assert_eq!(new, json!({"metadata": {"name": "a"}}));
+        assert_eq!(*completed.empties.put_back(&new), old);
+    }
+}
+
+#[test]
 fn the_one_pass_leaves_the_limits_to_the_general_steps() {
     let schema = schema::kind("", "v1", "Pod").expect("a kind");
     let pod = |item: &str, count: usize| {

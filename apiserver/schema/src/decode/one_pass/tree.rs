@@ -1,5 +1,5 @@
 //! The source for a tree, such as the result of a patch. The tree is only read. The result shares the maps that the tree shares
-//! with the old object, which is conformed already.
+//! with the old object, which is conformed already, except for empty lists.
 
 use super::{Assembly, Defaults, Ordinary, scalar};
 use crate::decode::scan::Step;
@@ -23,7 +23,7 @@ fn value(assembly: &mut Assembly, schema: &Schema, tree: &Tree, old: Option<&Tre
     match (&schema.shape, tree) {
         (Shape::String, Tree::String(_)) | (Shape::Any | Shape::Embedded, _) => Some(tree.clone()),
         (_, Tree::Null) => None,
-        _ if is_shared(tree, old) => Some(tree.clone()),
+        _ if is_shared(tree, old) && !may_hold_empty_list(tree) => Some(tree.clone()),
         (Shape::Struct(inner), Tree::Object(object)) => structure(assembly, (schema, inner), object, old),
         (Shape::Map(map), Tree::Object(object)) => match map.value.shape {
             Shape::String => object.values().all(Tree::is_string).then(|| tree.clone()),
@@ -38,6 +38,18 @@ fn value(assembly: &mut Assembly, schema: &Schema, tree: &Tree, old: Option<&Tre
         }
         (_, Tree::Object(_) | Tree::Array(_)) => None,
         _ => scalar(schema, tree.clone()),
+    }
+}
+
+/// The server can store an empty list that Go leaves out, as when a deletion removes the last finalizer.
+fn may_hold_empty_list(tree: &Tree) -> bool {
+    match tree {
+        Tree::Object(object) => match object.outline() {
+            Some(outline) => outline.has_empty_list,
+            None => object.values().any(may_hold_empty_list),
+        },
+        Tree::Array(items) => items.is_empty() || items.iter().any(may_hold_empty_list),
+        _ => false,
     }
 }
 
