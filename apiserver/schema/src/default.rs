@@ -79,7 +79,7 @@ fn structure(inner: &Struct, object: &mut Object, old: Option<&Tree>) {
             of_present(field, value, old_member(old, key, value));
         }
     }
-    for field in &inner.fields {
+    for field in defaulted(inner) {
         if let Some(default) = meaningful(field)
             && !object.contains_key(&field.name)
         {
@@ -93,11 +93,9 @@ fn lacks_default(schema: &Schema, tree: &Tree, old: Option<&Tree>) -> bool {
     match (&schema.shape, tree) {
         _ if is_shared(tree, old) => false,
         (Shape::Struct(inner), Tree::Object(object)) => {
-            let is_missing = |field: &Field| {
-                meaningful(field).is_some()
-                    && object.get(&field.name).is_none_or(|value| counts_as_missing(field, value))
-            };
-            inner.fields.iter().any(is_missing)
+            let is_missing =
+                |field: &Field| object.get(&field.name).is_none_or(|value| counts_as_missing(field, value));
+            defaulted(inner).any(is_missing)
                 || object.iter().filter(is_nested).any(|(key, value)| {
                     let below =
                         |field: &Field| lacks_default(&field.child, value, old_member(old, key, value));
@@ -117,6 +115,11 @@ fn lacks_default(schema: &Schema, tree: &Tree, old: Option<&Tree>) -> bool {
         }
         _ => false,
     }
+}
+
+fn defaulted(inner: &Struct) -> impl Iterator<Item = &Field> {
+    let find = || (0..inner.fields.len()).filter(|at| meaningful(&inner.fields[*at]).is_some()).collect();
+    inner.defaulted.get_or_init(find).iter().map(|at| &inner.fields[*at])
 }
 
 fn counts_as_missing(field: &Field, value: &Tree) -> bool {

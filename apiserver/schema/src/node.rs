@@ -99,6 +99,8 @@ pub struct Struct {
     pub preserve_unknown: bool,
     /// The indexes in `fields` of the fields that Go prints even if they are not set.
     pub(crate) always: Vec<usize>,
+    /// The indexes in `fields` of the fields with a static default that has an effect, found on first use.
+    pub(crate) defaulted: OnceLock<Box<[usize]>>,
     /// The index of the names, built on first use.
     pub(crate) names: OnceLock<Names>,
     /// The fields that get a value if they are missing, found on first use.
@@ -222,6 +224,7 @@ impl Struct {
     }
 
     /// Returns the index in `fields` of the field with this name.
+    #[inline]
     pub fn position(&self, name: &str) -> Option<usize> {
         if self.fields.len() > NAMES_MAX {
             return self.fields.binary_search_by(|field| (*field.name).cmp(name)).ok();

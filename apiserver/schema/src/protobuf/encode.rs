@@ -10,7 +10,6 @@
 //! ```
 
 use json_tree::Value as Tree;
-use smallvec::SmallVec;
 
 use super::message::{self, Alternative, Cardinality, Field, Link, Message, Type};
 use super::text::{Cursor, NotJson};
@@ -53,17 +52,23 @@ impl Encoder {
     /// # Errors
     /// The text is not a JSON object. In this case, the appended bytes are not a valid message.
     pub fn encode(self, json: &[u8], out: &mut Vec<u8>) -> Result<(), ProtobufError> {
-        let mut writer = Writer { text: Cursor::new(json), out, arranged: Vec::with_capacity(json.len()) };
+        let (pieces, arranged) = (Vec::with_capacity(PIECES), Vec::with_capacity(json.len()));
+        let mut writer = Writer { text: Cursor::new(json), out, pieces, arranged };
         writer.object(self.0).map_err(|NotJson| ProtobufError::Malformed { message: self.0.name })
     }
 }
 
-/// The position of an encoded member in its message, or `None` if the member is missing or null.
-type Piece = Option<(u32, u32)>;
+/// The position of an encoded member, or `None` if the member is missing or null.
+type Piece = Option<(usize, usize)>;
+
+/// Number of members that the open messages have together in most objects.
+const PIECES: usize = 128;
 
 struct Writer<'a, 'o> {
     text: Cursor<'a>,
     out: &'o mut Vec<u8>,
+    /// The pieces of all open messages.
+    pieces: Vec<Piece>,
     /// Buffer for sorting the members of a message. Messages inside of it are complete by then, so that one buffer is
     /// sufficient.
     arranged: Vec<u8>,
@@ -73,7 +78,8 @@ impl Writer<'_, '_> {
     fn object(&mut self, message: &'static Message) -> Result<(), NotJson> {
         let begin = self.out.len();
         let members = message.members();
-        let mut pieces: SmallVec<[Piece; 48]> = SmallVec::from_elem(None, members.fields.len());
+        let first = self.pieces.len();
+        self.pieces.resize(first + members.fields.len(), None);
         self.text.expect(b'{')?;
         while self.text.more(b'}')? {
             let key = self.text.key()?;
@@ -81,20 +87,16 @@ impl Writer<'_, '_> {
                 self.text.raw()?;
                 continue;
             };
-            let start = self.offset(begin)?;
+            let start = self.out.len();
             self.field(members.fields[position])?;
-            pieces[position] = Some((start, self.offset(begin)?));
+            self.pieces[first + position] = Some((start, self.out.len()));
         }
         self.arranged.clear();
-        arrange(message, &mut pieces.iter(), &self.out[begin..], &mut self.arranged);
+        arrange(message, &mut self.pieces[first..].iter(), self.out, &mut self.arranged);
+        self.pieces.truncate(first);
         self.out.truncate(begin);
         self.out.extend_from_slice(&self.arranged);
         Ok(())
-    }
-
-    /// Returns the number of bytes that were written since `begin`.
-    fn offset(&self, begin: usize) -> Result<u32, NotJson> {
-        u32::try_from(self.out.len() - begin).map_err(|_| NotJson)
     }
 
     /// Encodes a member that is present and not null. Values with an unexpected type are ignored; requests with such
@@ -212,7 +214,7 @@ fn arrange(
             continue;
         }
         match pieces.next() {
-            Some(Some((start, end))) => into.extend_from_slice(&written[*start as usize..*end as usize]),
+            Some(Some((start, end))) => into.extend_from_slice(&written[*start..*end]),
             _ if field.omission.pointer || field.cardinality != Cardinality::One => {}
             _ => into.extend_from_slice(field.unset.get_or_init(|| unset(field))),
         }

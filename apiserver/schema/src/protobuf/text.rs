@@ -55,6 +55,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads the key of a member and its colon.
+    #[inline]
     pub(super) fn key(&mut self) -> Result<Cow<'a, [u8]>, NotJson> {
         let key = self.string()?;
         self.expect(b':')?;
@@ -62,23 +63,20 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a string, without its quotes and with its escapes resolved.
+    #[inline]
     pub(super) fn string(&mut self) -> Result<Cow<'a, [u8]>, NotJson> {
         self.expect(b'"')?;
         let start = self.at;
-        loop {
-            self.pass_plain();
-            match self.bytes.get(self.at) {
-                Some(b'"') => break,
-                Some(b'\\') => return self.escaped(start),
-                Some(_) => self.at += 1,
-                None => return Err(NotJson),
-            }
+        self.pass_plain();
+        if self.bytes.get(self.at) != Some(&b'"') {
+            return self.escaped(start);
         }
         self.at += 1;
         Ok(Cow::Borrowed(&self.bytes[start..self.at - 1]))
     }
 
     /// Reads the rest of a string that contains escapes.
+    #[inline(never)]
     fn escaped(&mut self, start: usize) -> Result<Cow<'a, [u8]>, NotJson> {
         let mut text = self.bytes[start..self.at].to_vec();
         loop {

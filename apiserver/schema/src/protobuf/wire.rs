@@ -135,8 +135,13 @@ pub(crate) fn put_double(out: &mut Vec<u8>, field: u32, value: f64) {
 }
 
 pub(crate) fn put_bytes(out: &mut Vec<u8>, field: u32, value: &[u8]) {
-    put_varint(out, u64::from(field) << 3 | 2);
-    put_varint(out, value.len() as u64);
+    match (u8::try_from(field), u8::try_from(value.len())) {
+        (Ok(field @ 0..16), Ok(length @ 0..0x80)) => out.extend_from_slice(&[field << 3 | 2, length]),
+        _ => {
+            put_varint(out, u64::from(field) << 3 | 2);
+            put_varint(out, value.len() as u64);
+        }
+    }
     out.extend_from_slice(value);
 }
 
