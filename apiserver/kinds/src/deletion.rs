@@ -75,10 +75,9 @@ pub fn plan(strategy: &dyn Strategy, obj: &Value, options: Options, now: Timesta
 /// Whether an update removed the last finalizer of an object that is marked for deletion, so that the object
 /// is removed now.
 pub fn finished_by_update(new: &Value, old: &Value) -> bool {
-    let is_marked = at(old, "metadata.deletionTimestamp").is_some();
-    let waits = !strings_at(new, "metadata.finalizers").is_empty();
-    let grace_over = int_at(old, "metadata.deletionGracePeriodSeconds").unwrap_or(0) == 0;
-    is_marked && !waits && grace_over
+    let waits = || !strings_at(new, "metadata.finalizers").is_empty();
+    let is_grace_over = || int_at(old, "metadata.deletionGracePeriodSeconds").unwrap_or(0) == 0;
+    at(old, "metadata.deletionTimestamp").is_some() && !waits() && is_grace_over()
 }
 
 enum Grace {

@@ -7,7 +7,7 @@ use json_tree::{Value, json};
 use crate::columns::{self, Column};
 use crate::field::{self, Errors, Path};
 use crate::names::subdomain_rule;
-use crate::tree::{at, carry_over, int_at, remove, str_at};
+use crate::tree::{carry_over, int_at, remove, str_at};
 use crate::{Resource, Strategy, Subresource, meta};
 
 const COLUMNS: &[Column] =
@@ -31,7 +31,7 @@ impl Strategy for Leases {
 
     fn prepare_update(&self, _sub: Subresource, new: &mut Value, old: &Value) {
         for path in DROPPED {
-            if at(new, path) != at(old, path) && str_at(old, path).is_empty() {
+            if new.at(path) != old.at(path) && str_at(old, path).is_empty() {
                 carry_over(new, old, path);
             }
         }

@@ -3,12 +3,13 @@
 //!
 //! Upstream: `pkg/apis/events/v1`.
 
-use json_tree::{Map, Value, json};
+use std::sync::LazyLock;
+
+use json_tree::{Key, Map, Value, json};
 
 use crate::columns::Column;
 use crate::core::event;
 use crate::field::Errors;
-use crate::tree::at;
 use crate::{Resource, Strategy, Subresource};
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
@@ -130,31 +131,64 @@ enum Absent {
 
 /// Converts an event from the events.k8s.io group to the core group.
 pub(crate) fn to_core(event: &Value) -> Value {
-    convert(event, "v1", CONVERTED.map(|(own, core, _, absent)| (own, core, absent)))
+    static TO_CORE: LazyLock<Conversion> =
+        LazyLock::new(|| Conversion::new("v1", CONVERTED.map(|(own, core, _, absent)| (own, core, absent))));
+    TO_CORE.apply(event)
 }
 
 /// Converts an event from the core group to the events.k8s.io group.
 pub(crate) fn from_core(core: &Value) -> Value {
-    convert(core, "events.k8s.io/v1", CONVERTED.map(|(own, core, absent, _)| (core, own, absent)))
+    static FROM_CORE: LazyLock<Conversion> = LazyLock::new(|| {
+        Conversion::new("events.k8s.io/v1", CONVERTED.map(|(own, core, absent, _)| (core, own, absent)))
+    });
+    FROM_CORE.apply(core)
 }
 
-fn convert(event: &Value, api_version: &str, fields: [(&str, &str, Absent); CONVERTED.len()]) -> Value {
-    let mut members = Vec::with_capacity(fields.len() + 2);
-    members.extend([("apiVersion".into(), json!(api_version)), ("kind".into(), json!("Event"))]);
-    for (from, to, absent) in fields {
-        let value = match (at(event, from), absent) {
-            (None, Absent::Omitted) => continue,
-            (Some(value), Absent::Omitted) if value.as_str() == Some("") || value.as_i64() == Some(0) => {
-                continue;
-            }
-            (Some(value), _) => value.clone(),
-            (None, Absent::Null) => Value::Null,
-            (None, Absent::EmptyMap) => json!({}),
-            (None, Absent::EmptyText) => json!(""),
-        };
-        members.push((to.into(), value));
+/// The members of the result, in the order of their keys.
+struct Conversion(Vec<(Key, Source)>);
+
+enum Source {
+    Fixed(&'static str),
+    Field(Key, Absent),
+}
+
+impl Conversion {
+    fn new(api_version: &'static str, fields: [(&str, &str, Absent); CONVERTED.len()]) -> Self {
+        let mut members =
+            Vec::from(fields.map(|(from, to, absent)| (Key::from(to), Source::Field(from.into(), absent))));
+        members.extend([
+            ("apiVersion".into(), Source::Fixed(api_version)),
+            ("kind".into(), Source::Fixed("Event")),
+        ]);
+        members.sort_by(|one, other| one.0.cmp(&other.0));
+        Self(members)
     }
-    Value::Object(Map::split_off(&mut members, 0))
+
+    fn apply(&self, event: &Value) -> Value {
+        let mut members = Vec::with_capacity(self.0.len());
+        members.extend(self.0.iter().filter_map(|(key, source)| Some((key.clone(), source.read(event)?))));
+        Map::from_sorted(members.into_iter(), 0).into()
+    }
+}
+
+impl Source {
+    fn read(&self, event: &Value) -> Option<Value> {
+        let (key, absent) = match self {
+            Self::Fixed(text) => return Some(Value::from(*text)),
+            Self::Field(key, absent) => (key, absent),
+        };
+        match (
+            event.as_object().and_then(|event| event.get_key(key)).filter(|value| !value.is_null()),
+            absent,
+        ) {
+            (None, Absent::Omitted) => None,
+            (Some(value), Absent::Omitted) if value.as_str() == Some("") || value.as_i64() == Some(0) => None,
+            (Some(value), _) => Some(value.clone()),
+            (None, Absent::Null) => Some(Value::Null),
+            (None, Absent::EmptyMap) => Some(json!({})),
+            (None, Absent::EmptyText) => Some(json!("")),
+        }
+    }
 }
 
 #[cfg(test)]

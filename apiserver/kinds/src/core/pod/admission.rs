@@ -27,6 +27,9 @@ pub(crate) const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
 /// requested.
 const TOKEN_SECONDS: i64 = 3607;
 
+/// The default of both [`TolerationSeconds`].
+const TOLERATION_SECONDS: i64 = 300;
+
 /// The number of seconds for which a pod stays on a node, unless it has tolerations of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TolerationSeconds {
@@ -38,7 +41,7 @@ pub struct TolerationSeconds {
 
 impl Default for TolerationSeconds {
     fn default() -> Self {
-        Self { not_ready: 300, unreachable: 300 }
+        Self { not_ready: TOLERATION_SECONDS, unreachable: TOLERATION_SECONDS }
     }
 }
 
@@ -149,22 +152,25 @@ fn mount_token(pod: &mut Value, suffix: &str) {
 }
 
 fn token_volume(name: &str) -> Value {
-    /// All pods share this map, and are printed with a copy of its text.
-    static SOURCE: LazyLock<Map> = LazyLock::new(|| {
-        let source = json!({"defaultMode": 0o644, "sources": [
+    static SOURCE: LazyLock<Value> = LazyLock::new(|| {
+        with_text(&json!({"defaultMode": 0o644, "sources": [
             {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
             {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
             {"downwardAPI": {"items": [
                 {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}},
             ]}},
-        ]});
-        let mut text = Vec::new();
-        source.write(&mut text);
-        Map::from_text(text.into())
+        ]}))
     });
     let mut volume = json!({"name": name});
-    volume["projected"] = SOURCE.clone().into();
+    volume["projected"] = SOURCE.clone();
     volume
+}
+
+/// Prepares a map that many pods share, so that it is printed by copying its text.
+fn with_text(map: &Value) -> Value {
+    let mut text = Vec::new();
+    map.write(&mut text);
+    Map::from_text(text.into()).into()
 }
 
 /// Rejects secrets that the service account does not list, if the account enforces mountable secrets.
@@ -247,24 +253,27 @@ fn check_container_secrets(
 /// Adds tolerations that keep the pod on its node for a limited time while the node is not ready or
 /// unreachable. Applies to creates and updates; existing tolerations are kept.
 pub fn default_tolerations(pod: &mut Value, seconds: TolerationSeconds) {
-    for (taint, seconds) in [
-        ("node.kubernetes.io/not-ready", seconds.not_ready),
-        ("node.kubernetes.io/unreachable", seconds.unreachable),
-    ] {
+    const TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+    static USUAL: LazyLock<[Value; 2]> = LazyLock::new(|| {
+        TAINTS.map(|taint| {
+            with_text(&json!({"key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_SECONDS}))
+        })
+    });
+    for ((taint, usual), seconds) in
+        TAINTS.into_iter().zip(&*USUAL).zip([seconds.not_ready, seconds.unreachable])
+    {
         let tolerates = list_at(pod, "spec.tolerations").iter().any(|toleration| {
-            matches!(str_at(toleration, "effect"), "" | "NoExecute")
-                && (str_at(toleration, "key").is_empty() || str_at(toleration, "key") == taint)
+            let key = str_at(toleration, "key");
+            (key.is_empty() || key == taint) && matches!(str_at(toleration, "effect"), "" | "NoExecute")
         });
         if !tolerates {
-            missing_toleration(pod, taint, seconds);
+            let mut toleration = usual.clone();
+            if seconds != TOLERATION_SECONDS {
+                toleration["tolerationSeconds"] = json!(seconds);
+            }
+            push(pod, "spec.tolerations", toleration);
         }
     }
-}
-
-fn missing_toleration(pod: &mut Value, taint: &str, seconds: i64) {
-    let toleration =
-        json!({"key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
-    push(pod, "spec.tolerations", toleration);
 }
 
 /// Sets the priority of the pod from `class`, the PriorityClass that the pod names or else the global

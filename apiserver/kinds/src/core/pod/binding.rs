@@ -9,7 +9,7 @@ use json_tree::{Value, json};
 use super::conditions::{self, Condition};
 use crate::field;
 use crate::meta::print_time;
-use crate::tree::{at, entries_at, list_at, remove, set, str_at};
+use crate::tree::{at, list_at, map_at, remove, set, str_at};
 
 /// Binds the pod to the target of the binding. An `Err` is the text of a 409 response after `pods/binding
 /// "name": `.
@@ -36,11 +36,10 @@ pub fn bind(pod: &mut Value, binding: &Value, now: Timestamp) -> Result<(), Stri
 }
 
 fn merge(pod: &mut Value, binding: &Value, map: &str) {
-    let added = entries_at(binding, map);
-    if added.is_empty() {
-        return;
+    let Some(added) = map_at(binding, map).filter(|added| !added.is_empty()) else { return };
+    let mut merged = map_at(pod, map).cloned().unwrap_or_default();
+    for (key, value) in added.members() {
+        merged.put(key.clone(), value.as_str().unwrap_or("").into());
     }
-    let mut merged = at(pod, map).and_then(Value::as_object).cloned().unwrap_or_default();
-    merged.extend(added.into_iter().map(|(key, value)| (key.to_owned(), json!(value))));
     set(pod, map, merged);
 }
