@@ -5,8 +5,6 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use smallvec::SmallVec;
-
 use crate::list_kind::ListKind;
 use crate::node::{Field, List, Shape};
 use crate::{Object, Tree, decode};
@@ -66,8 +64,11 @@ fn write_item(list: &List, item: &Tree, out: &mut String) {
 /// Missing keys get their default value. Keys without a default are left out, which results in a different identity.
 fn write_keyed(list: &List, keys: &[Box<str>], item: &Object, out: &mut String) {
     let default = |key: &str| list.item.as_struct()?.field(key).and_then(published_default);
-    let mut keys: SmallVec<[&str; 4]> = keys.iter().map(|key| &**key).collect();
-    keys.sort_unstable();
+    if !keys.is_sorted() {
+        let mut sorted = keys.to_vec();
+        sorted.sort_unstable();
+        return write_keyed(list, &sorted, item, out);
+    }
     let start = out.len();
     for key in keys {
         let Some(value) = item.get(key).map(Cow::Borrowed).or_else(|| default(key)) else { continue };

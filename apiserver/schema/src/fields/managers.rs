@@ -60,8 +60,9 @@ pub struct Version<'a> {
 pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, write: &Write<'_>) {
     let given = take_managers(new);
     let live = old.and_then(|old| old.get("metadata")?.get("managedFields"));
-    let untouched = given.is_none() || !write.subresource.is_empty() || given.as_ref() == live;
-    let mut records = if untouched { record::stored(live) } else { given_or_stored(given.as_ref(), live) };
+    let sent = given.as_ref().filter(|_| write.subresource.is_empty());
+    let untouched = sent.is_none() || sent == live;
+    let mut records = if untouched { record::stored(live, sent) } else { given_or_stored(sent, live) };
     if records.is_empty() && old.is_some() {
         return;
     }
@@ -127,7 +128,7 @@ fn given_or_stored<'a>(given: Option<&'a Tree>, live: Option<&'a Tree>) -> Vec<R
         return Vec::new();
     }
     let given = given.and_then(|given| record::decode(given).ok()).unwrap_or_default();
-    if given.is_empty() { record::stored(live) } else { given }
+    if given.is_empty() { record::stored(live, None) } else { given }
 }
 
 fn reconcile(records: &mut [Record<'_>], schema: &Schema, write: &Write<'_>) {
@@ -169,13 +170,16 @@ fn take_from_others(
 }
 
 fn give_to_writer<'a>(records: &mut Vec<Record<'a>>, changes: &Set, writer: Head<'a>) {
-    let at = records.iter().position(|record| record.head().is_same(&writer)).unwrap_or_else(|| {
-        records.push(Record::new(writer, Set::default()));
-        records.len() - 1
-    });
+    let known = records.iter().position(|record| record.head().is_same(&writer));
+    let at = known.unwrap_or(records.len());
+    records.extend(known.is_none().then(|| Record::new(writer, Set::default())));
     let record = &mut records[at];
-    let text = record.fields().text_after(changes, never_owned());
-    record.set_text(text);
+    let fields = record.fields();
+    // Most writers change fields that they own already, so that only their time changes.
+    if fields.is_empty() || !fields.reflects(changes) || fields.meets(never_owned()) {
+        let text = fields.text_after(changes, never_owned());
+        record.set_text(text);
+    }
     record.set_head(writer);
 }
 

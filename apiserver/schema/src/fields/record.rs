@@ -83,20 +83,26 @@ pub fn encode_managers(mut managers: Vec<Manager>) -> Tree {
 
 /// Like [`decode_managers`].
 pub(super) fn decode(tree: &Tree) -> Result<Vec<Record<'_>>, String> {
-    records(tree, |record| record.read().map_err(|error| format!("error decoding set: {error}")))
+    records(tree, tree, |record| record.read().map_err(|error| format!("error decoding set: {error}")))
 }
 
-/// Returns the entries of a stored object without reading their fields. There are none if one of them is invalid.
-pub(super) fn stored(tree: Option<&Tree>) -> Vec<Record<'_>> {
-    tree.and_then(|tree| records(tree, |_| Ok(())).ok()).unwrap_or_default()
+/// Returns the entries of a stored object without reading their fields. There are none if one of them is invalid. `parsed` is an
+/// equal list that is parsed already.
+pub(super) fn stored<'a>(tree: Option<&'a Tree>, parsed: Option<&'a Tree>) -> Vec<Record<'a>> {
+    tree.and_then(|tree| records(tree, parsed.unwrap_or(tree), |_| Ok(())).ok()).unwrap_or_default()
 }
 
-fn records(tree: &Tree, check: fn(&mut Record<'_>) -> Result<(), String>) -> Result<Vec<Record<'_>>, String> {
-    let entries = tree.as_array().map_or(&[][..], Vec::as_slice);
+fn records<'a>(
+    tree: &'a Tree,
+    parsed: &'a Tree,
+    check: fn(&mut Record<'_>) -> Result<(), String>,
+) -> Result<Vec<Record<'a>>, String> {
+    let [entries, parsed] = [tree, parsed].map(|list| list.as_array().map_or(&[][..], Vec::as_slice));
     // There is room for the writer.
     let mut records = Vec::with_capacity(entries.len().min(FEW) + 1);
-    for (index, entry) in entries.iter().enumerate() {
-        let mut record = Record::of_entry(entry, index)?;
+    for (index, (entry, parsed)) in entries.iter().zip(parsed).enumerate() {
+        let mut record = Record::of_entry(parsed, index)?;
+        record.entry = record.entry.and(Some(entry));
         check(&mut record)?;
         records.push(record);
     }
@@ -249,7 +255,7 @@ impl<'a> Record<'a> {
     pub(super) fn set_text(&mut self, text: Vec<u8>) {
         if self.encoded.as_ref().and_then(|encoded| encoded.as_object()?.text()) != Some(&text[..]) {
             (self.entry, self.set) = (None, None);
-            self.encoded = Some(Tree::Object(Object::from_text(text.into())));
+            self.encoded = Some(Tree::Object(Object::from_printed(text.into())));
         }
     }
 

@@ -187,6 +187,18 @@ impl Set {
         exceeds(self.level(), marks, other.level())
     }
 
+    /// Returns whether a writer with this set already has the added and modified paths of a comparison, and none of the removed ones.
+    pub(super) fn reflects(&self, changes: &Self) -> bool {
+        fn reflects(mut mine: Level<'_>, mut changes: Level<'_>) -> bool {
+            changes.all(|(element, change)| {
+                let entry = mine.seek(element);
+                (!change.is_member() || entry.is_member() == (change.marks & GAINED != 0))
+                    && (change.below.is_empty() || reflects(entry.below, change.below))
+            })
+        }
+        reflects(self.level(), changes.level())
+    }
+
     /// Adds all structs that contain a path of the set. Otherwise, structs are not part of a set.
     pub(super) fn with_structs(&self, schema: &Schema) -> Self {
         fn add(set: &mut Builder, level: Level<'_>, schema: Option<&Schema>) {
@@ -347,8 +359,11 @@ impl<'a> Level<'a> {
     /// Like [`Self::get`] for ascending elements: skips the entries up to this element. In similar sets, it is the next one.
     #[inline]
     fn seek(&mut self, element: &str) -> Entry<'a> {
-        let Some(next) = self.nodes.first() else { return Entry::NONE };
-        let found = match self.set.bytes(next).cmp(element.as_bytes()) {
+        if self.is_empty() { Entry::NONE } else { self.search(element) }
+    }
+
+    fn search(&mut self, element: &str) -> Entry<'a> {
+        let found = match self.set.bytes(&self.nodes[0]).cmp(element.as_bytes()) {
             Ordering::Equal => Ok(0),
             Ordering::Greater => Err(0),
             Ordering::Less => {
@@ -549,7 +564,7 @@ mod tests {
             prop_assert_eq!(a.meets_encoded(&b.to_tree()), !pa.is_disjoint(&pb));
             prop_assert_eq!(a.exceeds(MEMBER, &b), !pa.is_subset(&pb));
             prop_assert_eq!(Set::from_tree(&a.to_tree()), Ok(a.clone()));
-            prop_assert_eq!(Set::from_canonical(&a.to_tree()), Some(a.clone()));
+            prop_assert_eq!(Set::from_canonical(&a.to_tree()).unwrap_or_default(), a.clone());
             prop_assert!(pb.iter().all(|path| a.contains(path) == pa.contains(path)));
         }
     }

@@ -213,7 +213,7 @@ fn a_manager_older_than_the_merged_entry_remains() {
     let mut managers = vec![manager("old", 1), manager(ANCIENT, 2)];
     managers.extend((3..12).map(|number| manager(&format!("u{number:02}"), number)));
     let stored = encode_managers(managers);
-    let mut records = record::stored(Some(&stored));
+    let mut records = record::stored(Some(&stored), None);
     cap(&mut records);
     let managers = decode_managers(&record::encode(records)).expect("managers");
     let names: Vec<&str> = managers.iter().map(|manager| manager.name.as_str()).collect();

@@ -8,7 +8,7 @@ use crate::fields::element::{self, FieldsError};
 use crate::{Object, Tree};
 
 /// The member that says that a path with paths below it is in the set, too. It sorts before all elements.
-const OWN: &[u8] = br#"".":{},"#;
+const OWN: &[u8; 7] = br#"".":{},"#;
 
 impl Set {
     /// Reads the set from a `fieldsV1` object. Elements of unknown types are left out with everything below them.
@@ -29,14 +29,14 @@ impl Set {
         let set =
             Set { text: copy, top: Vec::with_capacity(nodes.min(24)), nodes: Vec::with_capacity(nodes) };
         let mut reader = Reader { text, at: 0, set: Builder(set) };
-        let is_read = text == "{}" || (reader.skip(b"{") && reader.members().is_some());
+        let is_read = reader.skip(b"{") && reader.members().is_some();
         is_read.then(|| reader.set.finish())
     }
 
     /// Returns the set as a `fieldsV1` object.
     pub fn to_tree(&self) -> Tree {
         let none = Self::default();
-        Tree::Object(Object::from_text(self.text_after(&none, &none).into()))
+        Tree::Object(Object::from_printed(self.text_after(&none, &none).into()))
     }
 
     /// Returns the text of the `fieldsV1` of a writer that had this set: it has lost the changed paths, and has then gained those
@@ -164,7 +164,7 @@ impl Reader<'_> {
     fn element(&mut self) -> Option<Span> {
         let is_field = self.text.as_bytes()[self.at..].starts_with(b"\"f:");
         self.skip(b"\"").then_some(())?;
-        let mut part = self.unescaped()?;
+        let mut part = self.unescaped();
         if is_field && self.skip(b"\"") {
             return Some(part);
         }
@@ -177,21 +177,21 @@ impl Reader<'_> {
             }
             self.skip(b"\\\"").then_some(())?;
             self.set.0.text.push('"');
-            part = self.unescaped()?;
+            part = self.unescaped();
         }
     }
 
     /// Skips to the next quotation mark or backslash.
     #[inline]
-    fn unescaped(&mut self) -> Option<Span> {
+    fn unescaped(&mut self) -> Span {
         let start = self.at;
-        self.at += self.text.as_bytes()[start..].iter().position(|byte| matches!(byte, b'"' | b'\\'))?;
-        Some((start, self.at))
+        self.at += json_tree::plain_len(&self.text.as_bytes()[start..]);
+        (start, self.at)
     }
 
     #[inline]
-    fn skip(&mut self, expected: &[u8]) -> bool {
-        let is_there = self.text.as_bytes()[self.at..].starts_with(expected);
+    fn skip<const N: usize>(&mut self, expected: &[u8; N]) -> bool {
+        let is_there = self.text.as_bytes()[self.at..].first_chunk() == Some(expected);
         self.at += if is_there { expected.len() } else { 0 };
         is_there
     }
