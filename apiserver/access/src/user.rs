@@ -104,6 +104,7 @@ impl UserInfo {
     }
 
     /// Returns whether the user is a member of `group`.
+    #[inline]
     pub fn in_group(&self, group: &str) -> bool {
         self.groups.iter().any(|have| have == group)
     }

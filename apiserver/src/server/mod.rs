@@ -38,8 +38,8 @@ use access::pki::{Lineage, certificates};
 use access::sightings::Sightings;
 use axum::body::Body;
 use background::bootstrap;
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
 use jiff::Timestamp;
 use listener::{Connection, Connections, Limits, Socket, share_of_files};
 use raft_store::{Seams, Store};
@@ -265,8 +265,11 @@ async fn converse(
     (connection, peer): (Connection, IpAddr),
     Handshakes { acceptor, front_proxies, trusted }: Handshakes,
 ) {
+    // The state of TLS is boxed, because each future that owns it would have room for a copy as long as the connection is open.
     let handshake = tokio::time::timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), acceptor.accept(socket));
-    let Ok(Ok(mut stream)) = handshake.await else { return };
+    let Ok(Ok(mut stream)) = Box::pin(handshake.map_ok(|accepted| accepted.map(Box::new))).await else {
+        return;
+    };
     stream.get_mut().1.set_buffer_limit(Some(ENCRYPTED_BYTES_MAX));
     // Read once for each connection: all its requests come from the same certificate.
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();

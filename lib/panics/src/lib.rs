@@ -73,13 +73,14 @@ pub fn contain<T>(component: &'static str, subject: impl Display, work: impl FnO
         .ok()
 }
 
-/// Like [`contain`], for a future.
-pub async fn contained<T>(
+/// Like [`contain`], for a future. It is no `async fn`, whose future would be twice as large as `work`.
+pub fn contained<T>(
     component: &'static str,
     subject: impl Display,
     work: impl Future<Output = T>,
-) -> Option<T> {
-    AssertUnwindSafe(work).catch_unwind().await.map_err(|panic| report(component, &subject, &*panic)).ok()
+) -> impl Future<Output = Option<T>> {
+    let caught = AssertUnwindSafe(work).catch_unwind();
+    caught.map(move |result| result.map_err(|panic| report(component, &subject, &*panic)).ok())
 }
 
 /// Runs a task, and starts it again after each panic.

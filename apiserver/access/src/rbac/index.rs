@@ -163,7 +163,9 @@ impl Scope {
     fn bindings_of(&self, user: &UserInfo) -> Vec<&Arc<Binding>> {
         let groups = user.groups.iter().filter_map(|group| self.groups.get(group.as_str()));
         let own = self.users.get(user.name.as_str());
-        let mut found: Vec<&Arc<Binding>> = own.into_iter().chain(groups).flat_map(|list| &**list).collect();
+        // Most users have three bindings through `system:authenticated`, and a few of their own.
+        let mut found: Vec<&Arc<Binding>> = Vec::with_capacity(8);
+        own.into_iter().chain(groups).for_each(|list| found.extend(list.iter()));
         found.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         found.dedup_by(|one, other| one.name == other.name);
         found

@@ -27,7 +27,7 @@ pub(super) struct UnsentResponses(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    parties: HashMap<Arc<str>, Party>,
+    parties: HashMap<Arc<str>, Party, foldhash::fast::RandomState>,
     total: usize,
     total_max: usize,
     counted: u64,

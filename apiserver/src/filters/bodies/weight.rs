@@ -82,7 +82,16 @@ fn of_message(mut bytes: &[u8], depth: usize) -> usize {
     weight
 }
 
+#[inline(always)]
 fn varint(bytes: &mut &[u8]) -> Option<usize> {
+    if let [first @ ..0x80, rest @ ..] = *bytes {
+        *bytes = rest;
+        return Some(usize::from(*first));
+    }
+    long_varint(bytes)
+}
+
+fn long_varint(bytes: &mut &[u8]) -> Option<usize> {
     let (digits, rest) = bytes.split_at(bytes.iter().take(10).position(|byte| *byte < 0x80)? + 1);
     *bytes = rest;
     Some(digits.iter().rev().fold(0, |number, digit| number << 7 | usize::from(digit & 0x7f)))
@@ -103,6 +112,9 @@ mod tests {
         let random = raft_store::Seams::seeded(1).random;
         for length in 0..300 {
             let bytes = Vec::from_iter((0..length).map(|_| b"{[,}]a\x0a\x02"[random.next() as usize % 8]));
+            let random_bytes = Vec::from_iter((0..length % 12).map(|_| random.next() as u8));
+            let (mut short, mut long) = (&random_bytes[..], &random_bytes[..]);
+            assert_eq!((varint(&mut short), short), (long_varint(&mut long), long));
             assert_eq!(of_json(&bytes), bytes.iter().map(weight).sum::<usize>());
             for media in ["json", "merge-patch+json", "strategic-merge-patch+json", "vnd.kubernetes.protobuf"]
             {

@@ -27,7 +27,7 @@ type QueuePosition = (u64, u64);
 struct State {
     waiting: BTreeMap<QueuePosition, Waiter>,
     /// The parties with a request.
-    parties: HashMap<Arc<str>, Party>,
+    parties: HashMap<Arc<str>, Party, foldhash::fast::RandomState>,
     running: usize,
     now: u64,
     entered: u64,

@@ -207,7 +207,7 @@ impl Stream {
         }
     }
 
-    async fn wait(self) {
+    async fn wait(&self) {
         self.release();
         tokio::select! {
             () = tokio::time::sleep_until(self.deadline) => {}
@@ -216,7 +216,7 @@ impl Stream {
         }
     }
 
-    async fn run(self, start: Start) {
+    async fn run(&self, start: Start) {
         let (store, epoch) = (self.context.server.store.clone(), self.context.epoch);
         let reset =
             futures::future::OptionFuture::from(epoch.map(|epoch| Box::pin(store.epoch_ended(epoch))));

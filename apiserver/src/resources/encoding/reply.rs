@@ -23,7 +23,14 @@ pub(crate) const GZIP_FROM: usize = 128 * 1024;
 pub(crate) fn bytes(code: u16, content_type: &'static str, body: impl Into<Bytes>) -> Reply {
     let mut reply = Response::new(Body::from(body.into()));
     *reply.status_mut() = StatusCode::from_u16(code).expect("codes are chosen in status");
-    reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    let media = match content_type {
+        "application/json" => const { HeaderValue::from_static("application/json") },
+        "application/vnd.kubernetes.protobuf" => {
+            const { HeaderValue::from_static("application/vnd.kubernetes.protobuf") }
+        }
+        other => HeaderValue::from_static(other),
+    };
+    reply.headers_mut().insert(CONTENT_TYPE, media);
     reply
 }
 
