@@ -10,16 +10,8 @@ const BLOCK: usize = 64;
 pub fn nested_length(text: &[u8]) -> Option<usize> {
     let mut level = 0_usize;
     let visit = |at: usize, opens| {
-        level = if opens {
-            level + 1
-        } else {
-            level.saturating_sub(1)
-        };
-        if level == 0 {
-            ControlFlow::Break(at + 1)
-        } else {
-            ControlFlow::Continue(())
-        }
+        level = if opens { level + 1 } else { level.saturating_sub(1) };
+        if level == 0 { ControlFlow::Break(at + 1) } else { ControlFlow::Continue(()) }
     };
     text.first().filter(|byte| matches!(byte, b'{' | b'['))?;
     follow(text, visit).break_value()
@@ -29,16 +21,8 @@ pub fn nested_length(text: &[u8]) -> Option<usize> {
 pub fn is_deeper_than(text: &[u8], levels: usize) -> bool {
     let mut level = 0_usize;
     let visit = |_, opens| {
-        level = if opens {
-            level + 1
-        } else {
-            level.saturating_sub(1)
-        };
-        if level > levels {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
+        level = if opens { level + 1 } else { level.saturating_sub(1) };
+        if level > levels { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     depth_max(text) > levels && follow(text, visit).is_break()
 }
@@ -70,18 +54,18 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
 ) -> ControlFlow<T> {
     // What a block inherits: all bits if it starts in a string, and the first bit if its first byte is escaped.
     let (mut in_string, mut escaped) = (0_u64, 0_u64);
+    let (blocks, tail) = text.as_chunks::<BLOCK>();
     let mut padded = [b' '; BLOCK];
-    for (index, chunk) in text.chunks(BLOCK).enumerate() {
-        let block = match chunk.first_chunk::<BLOCK>() {
+    for index in 0..text.len().div_ceil(BLOCK) {
+        let block = match blocks.get(index) {
             Some(block) => block,
             None => {
-                padded[..chunk.len()].copy_from_slice(chunk);
+                padded[..tail.len()].copy_from_slice(tail);
                 &padded
             }
         };
         let is = |bytes: u8x16, byte: u8| bytes.cmp_eq(u8x16::new([byte; 16]));
-        let (mut backslashes, mut last_escapes) =
-            (bits(block, |bytes| is(bytes, b'\\')) & !escaped, 0);
+        let (mut backslashes, mut last_escapes) = (bits(block, |bytes| is(bytes, b'\\')) & !escaped, 0);
         while backslashes != 0 {
             let first = backslashes & backslashes.wrapping_neg();
             escaped |= first << 1;
@@ -90,20 +74,13 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
         }
         let quotes = bits(block, |bytes| is(bytes, b'"')) & !escaped;
         // A byte is in a string if the number of quotes up to it is odd.
-        let strings = [1, 2, 4, 8, 16, 32]
-            .iter()
-            .fold(quotes, |odd, shift| odd ^ odd << shift)
-            ^ in_string;
+        let strings = [1, 2, 4, 8, 16, 32].iter().fold(quotes, |odd, shift| odd ^ odd << shift) ^ in_string;
         (in_string, escaped) = ((strings >> 63).wrapping_neg(), last_escapes);
         let mut marks = !strings
             & bits(block, |bytes| {
                 let curly = bytes | u8x16::new([0x20; 16]);
                 let brackets = is(curly, b'{') | is(curly, b'}');
-                if COMMAS {
-                    brackets | is(bytes, b',')
-                } else {
-                    brackets
-                }
+                if COMMAS { brackets | is(bytes, b',') } else { brackets }
             });
         while marks != 0 {
             let at = marks.trailing_zeros() as usize;
@@ -118,10 +95,5 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
 #[inline]
 fn bits(block: &[u8; BLOCK], test: impl Fn(u8x16) -> u8x16) -> u64 {
     let part = |bytes: &[u8; 16]| u64::from(test(u8x16::new(*bytes)).move_mask().cast_unsigned());
-    block
-        .as_chunks()
-        .0
-        .iter()
-        .rev()
-        .fold(0, |bits, bytes| bits << 16 | part(bytes))
+    block.as_chunks().0.iter().rev().fold(0, |bits, bytes| bits << 16 | part(bytes))
 }

@@ -16,9 +16,7 @@ pub fn to_value<T: Serialize>(typed: T) -> Result<Value> {
 impl Value {
     /// Like [`to_value`], for types that cannot fail.
     pub fn of<T: Serialize + ?Sized>(typed: &T) -> Value {
-        typed
-            .serialize(Builder)
-            .expect("the type has a form in JSON")
+        typed.serialize(Builder).expect("the type has a form in JSON")
     }
 }
 
@@ -34,10 +32,7 @@ type Items = Parts<Value>;
 type Members = Parts<(Key, Value)>;
 
 fn parts<T>(variant: Option<&'static str>, length: usize) -> Result<Parts<T>> {
-    Ok(Parts {
-        variant,
-        parts: Vec::with_capacity(length),
-    })
+    Ok(Parts { variant, parts: Vec::with_capacity(length) })
 }
 
 fn tagged(variant: Option<&str>, content: Value) -> Result<Value> {
@@ -104,11 +99,7 @@ impl ser::Serializer for Builder {
         Ok(variant.into())
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(
-        self,
-        _: &str,
-        content: &T,
-    ) -> Result<Value> {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, content: &T) -> Result<Value> {
         content.serialize(self)
     }
 
@@ -134,13 +125,7 @@ impl ser::Serializer for Builder {
         parts(None, length)
     }
 
-    fn serialize_tuple_variant(
-        self,
-        _: &str,
-        _: u32,
-        variant: &'static str,
-        length: usize,
-    ) -> Result<Items> {
+    fn serialize_tuple_variant(self, _: &str, _: u32, variant: &'static str, length: usize) -> Result<Items> {
         parts(Some(variant), length)
     }
 

@@ -23,11 +23,7 @@ const PROBES: usize = 6;
 const PRINTED_BYTES: usize = 32;
 
 static NAMES: [OnceLock<Box<Name>>; NAMES_MAX] = [const { OnceLock::new() }; NAMES_MAX];
-static NO_NAME: Name = Name {
-    text: String::new(),
-    head: Head(0),
-    printed: [0; PRINTED_BYTES],
-};
+static NO_NAME: Name = Name { text: String::new(), head: Head(0), printed: [0; PRINTED_BYTES] };
 
 /// A key of a [`Map`](crate::Map).
 #[derive(Clone)]
@@ -55,10 +51,7 @@ pub(crate) struct Head(u32);
 impl Name {
     #[inline]
     fn key(&'static self) -> Key {
-        Key(Form::Interned {
-            head: self.head,
-            name: self,
-        })
+        Key(Form::Interned { head: self.head, name: self })
     }
 }
 
@@ -94,10 +87,7 @@ impl Head {
 
 impl Key {
     /// The key of a free place in a map. It is never compared or printed.
-    pub(crate) const NONE: Self = Self(Form::Interned {
-        head: Head(0),
-        name: &NO_NAME,
-    });
+    pub(crate) const NONE: Self = Self(Form::Interned { head: Head(0), name: &NO_NAME });
 
     /// Appends the key as a string of JSON, and a colon.
     #[inline]
@@ -121,13 +111,9 @@ impl Key {
         let Form::Interned { name, .. } = self.0 else {
             return None;
         };
-        let (block, length) = (
-            text.get(at..)?.first_chunk::<PRINTED_BYTES>()?,
-            name.text.len() + 3,
-        );
+        let (block, length) = (text.get(at..)?.first_chunk::<PRINTED_BYTES>()?, name.text.len() + 3);
         let half = |half: usize| {
-            let [own, other] =
-                [&name.printed, block].map(|bytes| u8x16::new(bytes.as_chunks().0[half]));
+            let [own, other] = [&name.printed, block].map(|bytes| u8x16::new(bytes.as_chunks().0[half]));
             own.cmp_eq(other).move_mask()
         };
         let equal = half(0) | half(1) << 16;
@@ -156,9 +142,7 @@ impl Key {
                 let is_whole = matches!(rest, [] | [b'.', ..]);
                 (is_whole && same_after_head(name.text.as_bytes(), first)).then_some(first.len())
             }
-            Form::Allocated { text, .. } => {
-                is_first_name(text.as_bytes(), path).then_some(text.len())
-            }
+            Form::Allocated { text, .. } => is_first_name(text.as_bytes(), path).then_some(text.len()),
         }
     }
 
@@ -170,10 +154,7 @@ impl Key {
     }
 
     fn allocated(text: String) -> Self {
-        Self(Form::Allocated {
-            head: Head::of(text.as_bytes()),
-            text: Arc::new(text),
-        })
+        Self(Form::Allocated { head: Head::of(text.as_bytes()), text: Arc::new(text) })
     }
 }
 
@@ -235,15 +216,8 @@ fn intern(text: &str) -> Option<Key> {
     }
     let new = || {
         let mut printed = [0; PRINTED_BYTES];
-        printed
-            .iter_mut()
-            .zip(format!("\"{text}\":").bytes())
-            .for_each(|(place, byte)| *place = byte);
-        Box::new(Name {
-            text: text.to_owned(),
-            head: Head::of(text.as_bytes()),
-            printed,
-        })
+        printed.iter_mut().zip(format!("\"{text}\":").bytes()).for_each(|(place, byte)| *place = byte);
+        Box::new(Name { text: text.to_owned(), head: Head::of(text.as_bytes()), printed })
     };
     let first = first_place(text.as_bytes());
     let mut names = (first..first + PROBES).map(|place| NAMES[place % NAMES_MAX].get_or_init(new));
@@ -253,11 +227,7 @@ fn intern(text: &str) -> Option<Key> {
 /// Keys with digits or punctuation are mostly data, such as uids and names of files, and would fill the table.
 fn is_field_name(text: &str) -> bool {
     matches!(text, "." | "fieldsV1")
-        || text
-            .strip_prefix("f:")
-            .unwrap_or(text)
-            .bytes()
-            .all(|byte| byte.is_ascii_alphabetic())
+        || text.strip_prefix("f:").unwrap_or(text).bytes().all(|byte| byte.is_ascii_alphabetic())
 }
 
 impl From<&str> for Key {
@@ -321,9 +291,7 @@ impl PartialEq for Key {
             (Form::Interned { name: one, .. }, Form::Interned { name: other, .. }) => {
                 std::ptr::eq(*one, *other)
             }
-            (Form::Allocated { text: one, .. }, Form::Allocated { text: other, .. }) => {
-                one == other
-            }
+            (Form::Allocated { text: one, .. }, Form::Allocated { text: other, .. }) => one == other,
             _ => false,
         }
     }
@@ -334,18 +302,10 @@ impl Eq for Key {}
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.head()
-            .0
-            .swap_bytes()
-            .cmp(&other.head().0.swap_bytes())
-            .then_with(|| {
-                let (one, other): (&String, &String) = (self, other);
-                if std::ptr::eq(one, other) {
-                    Ordering::Equal
-                } else {
-                    one.cmp(other)
-                }
-            })
+        self.head().0.swap_bytes().cmp(&other.head().0.swap_bytes()).then_with(|| {
+            let (one, other): (&String, &String) = (self, other);
+            if std::ptr::eq(one, other) { Ordering::Equal } else { one.cmp(other) }
+        })
     }
 }
 
@@ -377,33 +337,14 @@ impl fmt::Display for Key {
 #[test]
 fn names_are_interned_until_the_table_is_full() {
     let is_interned = |key: &Key| matches!(key.0, Form::Interned { .. });
-    assert!(std::ptr::eq::<String>(
-        &*Key::from("f:metadata"),
-        &*Key::from("f:metadata".to_owned())
-    ));
+    assert!(std::ptr::eq::<String>(&*Key::from("f:metadata"), &*Key::from("f:metadata".to_owned())));
+    assert!(["pod-1", "a\"b", &"a".repeat(100)].into_iter().all(|text| !is_interned(&text.into())));
+    let name =
+        |number: usize| String::from_iter(number.to_string().bytes().map(|digit| char::from(digit + 49)));
+    let keys: Vec<Key> = (0..3 * NAMES_MAX).map(|number| name(number).into()).collect();
     assert!(
-        ["pod-1", "a\"b", &"a".repeat(100)]
-            .into_iter()
-            .all(|text| !is_interned(&text.into()))
+        keys.iter().enumerate().all(|(number, key)| **key == name(number) && *key == name(number).into())
     );
-    let name = |number: usize| {
-        String::from_iter(
-            number
-                .to_string()
-                .bytes()
-                .map(|digit| char::from(digit + 49)),
-        )
-    };
-    let keys: Vec<Key> = (0..3 * NAMES_MAX)
-        .map(|number| name(number).into())
-        .collect();
-    assert!(
-        keys.iter()
-            .enumerate()
-            .all(|(number, key)| **key == name(number) && *key == name(number).into())
-    );
-    assert!(
-        (NAMES_MAX / 2..NAMES_MAX).contains(&keys.iter().filter(|key| is_interned(key)).count())
-    );
+    assert!((NAMES_MAX / 2..NAMES_MAX).contains(&keys.iter().filter(|key| is_interned(key)).count()));
     assert_eq!(size_of::<Key>(), 16);
 }

@@ -26,5 +26,5 @@ pub use text::{plain_len, write_str};
 pub use to_typed::from_value;
 pub use value::Value;
 pub use value::index::Index;
-pub use value::map::iter::{IntoIter, Iter, IterMut, Members, MembersMut};
+pub use value::map::iter::{IntoIter, Iter, IterMut, Members};
 pub use value::map::{Entry, Map};

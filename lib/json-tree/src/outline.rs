@@ -33,20 +33,10 @@ pub(crate) struct Span {
 pub(crate) fn check(text: &str, depth_max: usize) -> Option<(Vec<Span>, Outline)> {
     u32::try_from(text.len()).ok()?;
     let spans = room_for_spans(text);
-    let mut checker = Checker {
-        text,
-        spans,
-        depth_max,
-        level_max: 0,
-        has_empty_list: false,
-        disorders: 0,
-    };
+    let mut checker = Checker { text, spans, depth_max, level_max: 0, has_empty_list: false, disorders: 0 };
     let end = checker.value(text.as_bytes(), 0, 0)?;
     // The last level may contain empty maps and lists.
-    let outline = Outline {
-        depth: checker.level_max + 1,
-        has_empty_list: checker.has_empty_list,
-    };
+    let outline = Outline { depth: checker.level_max + 1, has_empty_list: checker.has_empty_list };
     matches!(&text.as_bytes()[end..], [] | [b'\n']).then_some((checker.spans, outline))
 }
 
@@ -54,37 +44,22 @@ pub(crate) fn check(text: &str, depth_max: usize) -> Option<(Vec<Span>, Outline)
 pub(crate) fn trust(text: &str) -> (Vec<Span>, Outline) {
     assert!(u32::try_from(text.len()).is_ok(), "the text is too long");
     let (mut spans, text) = (room_for_spans(text), text.as_bytes());
-    let (mut open, mut count, mut level, mut outline) = (
-        0,
-        0,
-        1,
-        Outline {
-            depth: 1,
-            has_empty_list: false,
-        },
-    );
+    let (mut open, mut count, mut level, mut outline) =
+        (0, 0, 1, Outline { depth: 1, has_empty_list: false });
     let _ = punctuation::<true, ()>(text, |at, byte| {
         if byte == b',' {
             count += 1;
         } else if byte | 0x20 == b'{' {
             if text[at + 1] | 0x20 != b'}' {
                 // Until it is closed, a span keeps the state of the one around it.
-                spans.push(Span {
-                    end: 0,
-                    next: open,
-                    count,
-                });
+                spans.push(Span { end: 0, next: open, count });
                 (open, count, level) = (spans.len() as u32 - 1, 1, level + 1);
                 outline.depth = outline.depth.max(level);
             }
         } else if text[at - 1] | 0x20 == b'{' {
             outline.has_empty_list |= byte == b']';
         } else {
-            let span = Span {
-                end: at as u32 + 1,
-                next: spans.len() as u32,
-                count,
-            };
+            let span = Span { end: at as u32 + 1, next: spans.len() as u32, count };
             let around = std::mem::replace(&mut spans[open as usize], span);
             (open, count, level) = (around.next, around.count, level - 1);
         }
@@ -149,9 +124,10 @@ impl Checker<'_> {
             if *text.get(key.end + 1)? != b':' {
                 return None;
             }
-            // Most keys differ from their predecessors in the first letter.
-            let is_later = matches!((text[previous.start], text[key.start]), (one @ b'a'.., next) if one < next);
-            if !is_later && count > 0 && !ascends(self.text, previous, key.clone()) {
+            if count > 0
+                && !starts_later(text, previous.start, key.start)
+                && !ascends(self.text, previous, key.clone())
+            {
                 self.disorders += 1;
             }
             at = self.value(text, key.end + 2, level)?;
@@ -159,15 +135,7 @@ impl Checker<'_> {
             match *text.get(at)? {
                 b',' => {}
                 b'}' => {
-                    return Some(self.close(
-                        index,
-                        at,
-                        if disorders == self.disorders {
-                            count
-                        } else {
-                            0
-                        },
-                    ));
+                    return Some(self.close(index, at, if disorders == self.disorders { count } else { 0 }));
                 }
                 _ => return None,
             }
@@ -197,12 +165,20 @@ impl Checker<'_> {
 
     #[inline]
     fn close(&mut self, index: usize, bracket: usize, count: u32) -> usize {
-        self.spans[index] = Span {
-            end: bracket as u32 + 1,
-            next: self.spans.len() as u32,
-            count,
-        };
+        self.spans[index] = Span { end: bracket as u32 + 1, next: self.spans.len() as u32, count };
         bracket + 1
+    }
+}
+
+/// A shortcut for [`ascends`]: most keys differ from their predecessors in the first letter, or in the first one after `f:`.
+#[inline]
+fn starts_later(text: &[u8], one: usize, next: usize) -> bool {
+    let start = |at: usize| text.get(at..at + 3)?.first_chunk::<3>();
+    match (start(one), start(next)) {
+        (Some([b'f', b':', one]), Some([b'f', b':', next])) | (Some([one, ..]), Some([next, ..])) => {
+            *one >= b'a' && one < next
+        }
+        _ => false,
     }
 }
 
@@ -210,13 +186,7 @@ impl Checker<'_> {
 #[inline(never)]
 fn ascends(text: &str, one: Range<usize>, next: Range<usize>) -> bool {
     let bytes = text.as_bytes();
-    let word = |at: usize| {
-        bytes
-            .get(at..at + 8)?
-            .first_chunk()
-            .copied()
-            .map(u64::from_le_bytes)
-    };
+    let word = |at: usize| bytes.get(at..at + 8)?.first_chunk().copied().map(u64::from_le_bytes);
     let (one_length, next_length, mut same) = (one.end - one.start, next.end - next.start, 0);
     while let (Some(left), Some(right)) = (word(one.start + same), word(next.start + same)) {
         let equal_bits = (left ^ right).trailing_zeros() & !7;

@@ -35,11 +35,7 @@ impl<'a> Printer<'a> {
     /// A printer that has printed nothing.
     #[inline]
     pub fn new(out: &'a mut Vec<u8>) -> Self {
-        Self {
-            out,
-            outline: Outline::default(),
-            has_negative_zero: false,
-        }
+        Self { out, outline: Outline::default(), has_negative_zero: false }
     }
 
     /// Prints a key, a colon and a value.
@@ -68,8 +64,7 @@ impl<'a> Printer<'a> {
             Value::Number(number) => {
                 self.has_negative_zero |=
                     number.is_f64() && number.as_f64().map(f64::to_bits) == Some(1 << 63);
-                serde_json::to_writer(&mut *self.out, number)
-                    .expect("writing into memory does not fail");
+                serde_json::to_writer(&mut *self.out, number).expect("writing into memory does not fail");
             }
             Value::Bool(true) => self.out.extend_from_slice(b"true"),
             Value::Bool(false) => self.out.extend_from_slice(b"false"),
@@ -143,8 +138,7 @@ impl Serialize for Map {
 impl fmt::Display for Value {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         if formatter.alternate() {
-            return formatter
-                .write_str(&serde_json::to_string_pretty(self).map_err(|_| fmt::Error)?);
+            return formatter.write_str(&serde_json::to_string_pretty(self).map_err(|_| fmt::Error)?);
         }
         let mut text = Vec::with_capacity(128);
         self.write(&mut text);

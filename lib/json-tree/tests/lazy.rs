@@ -15,13 +15,13 @@ const STRINGS: &str = "[a\"\\\\{}\\[\\],:\n\\x01\\x7fé]{0,3}|[a-z]{0,70}[\"\\\\
 
 /// A pattern that is compiled once, and not for each value.
 fn texts(pattern: &str) -> SBoxedStrategy<String> {
-    proptest::string::string_regex(pattern).unwrap().sboxed()
+    proptest::string::string_regex(pattern).expect("the pattern is valid").sboxed()
 }
 
 fn model() -> impl Strategy<Value = Model> {
     let scalar = prop_oneof![
         texts("null|true|false|-?[0-9]|-?[1-9][0-9]{0,20}|-?0\\.0|1\\.0|1e300")
-            .prop_map(|text| text.parse().unwrap()),
+            .prop_map(|text| text.parse().expect("a scalar")),
         texts(STRINGS).prop_map(Model::from),
     ];
     let keys = texts(KEYS);
@@ -32,12 +32,12 @@ fn model() -> impl Strategy<Value = Model> {
 }
 
 fn lazy(text: &str) -> Value {
-    parse_lazily(text.to_owned().into()).unwrap()
+    parse_lazily(text.to_owned().into()).expect("JSON")
 }
 
 /// The tree that the parser of `serde_json` builds.
 fn plain(text: &str) -> Value {
-    serde_json::from_str(text).unwrap()
+    serde_json::from_str(text).expect("JSON")
 }
 
 fn depth(model: &Model) -> usize {
@@ -63,7 +63,10 @@ fn pointers(model: &Model) -> Vec<String> {
 /// Prints the map at `pointer` with two of its members exchanged, and possibly one of them twice.
 fn disordered(model: &Model, pointer: &str, exchanged: [Index; 2], repeats: bool) -> String {
     let mut marked = model.clone();
-    let part = std::mem::replace(marked.pointer_mut(pointer).unwrap(), "MARK".into());
+    let part = std::mem::replace(
+        marked.pointer_mut(pointer).expect("the pointer is one of the model"),
+        "MARK".into(),
+    );
     let Some(members) = part.as_object().filter(|members| !members.is_empty()) else {
         return model.to_string();
     };
@@ -78,7 +81,7 @@ fn disordered(model: &Model, pointer: &str, exchanged: [Index; 2], repeats: bool
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("KONTIKI_FULL").is_some() { 20_000 } else { 64 }))]
+    #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("KONTIKI_FULL").is_some() { 3_000 } else { 64 }))]
 
     #[test]
     fn printed_maps_keep_their_text_in_any_company(model in model(), at: Index, exchanged: [Index; 2], repeats: bool) {

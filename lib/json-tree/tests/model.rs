@@ -18,8 +18,7 @@ fn text() -> impl Strategy<Value = String> {
         any::<String>().prop_map(|text| Model::from(text).to_string())
     ];
     scalar.prop_recursive(3, 400, 20, |inner| {
-        let member =
-            (KEYS, inner.clone()).prop_map(|(key, value)| format!("{}:{value}", Model::from(key)));
+        let member = (KEYS, inner.clone()).prop_map(|(key, value)| format!("{}:{value}", Model::from(key)));
         prop_oneof![
             vec(inner, 0..4).prop_map(|items| format!("[{}]", items.join(","))),
             prop_oneof![vec(member.clone(), 0..6), vec(member, 28..60)]
@@ -76,14 +75,10 @@ fn a_change_copies_only_its_path() {
     new["status"]["e"] = 2.into();
     assert_eq!(new["spec"].get_mut("missing"), None);
     let is_shared = |pointer| {
-        let [old, new] =
-            [&old, &new].map(|tree| tree.pointer(pointer).and_then(Value::as_object).unwrap());
+        let [old, new] = [&old, &new].map(|tree| tree.pointer(pointer).and_then(Value::as_object).unwrap());
         old.is_shared_with(new)
     };
-    assert_eq!(
-        ["", "/spec", "/status", "/status/c"].map(is_shared),
-        [false, true, false, true]
-    );
+    assert_eq!(["", "/spec", "/status", "/status/c"].map(is_shared), [false, true, false, true]);
     assert_eq!(old["status"]["e"], 1);
     assert_eq!(size_of::<Value>(), 32);
 }
@@ -98,31 +93,15 @@ fn typed_values_have_the_same_trees_and_errors() {
         Named { z: (), a: bool },
     }
     type Typed = (BTreeMap<u64, Vec<Variant>>, Option<String>);
-    let variants = vec![
-        Variant::Unit,
-        Variant::One(Some(7)),
-        Variant::Two('x', 0.1),
-        Variant::Named { z: (), a: true },
-    ];
+    let variants =
+        vec![Variant::Unit, Variant::One(Some(7)), Variant::Two('x', 0.1), Variant::Named { z: (), a: true }];
     let typed: Typed = ([(9, variants), (10, Vec::new())].into(), None);
-    assert_eq!(
-        json!(typed).to_string(),
-        serde_json::json!(typed).to_string()
-    );
+    assert_eq!(json!(typed).to_string(), serde_json::json!(typed).to_string());
     assert_eq!(from_value::<Typed>(json!(typed)).unwrap(), typed);
-    for wrong in [
-        "null",
-        "[{}]",
-        "[{},1]",
-        "[[],null]",
-        r#"[{"1":["Other"]},null]"#,
-        r#"[{"1":1.5},null]"#,
-    ] {
+    for wrong in ["null", "[{}]", "[{},1]", "[[],null]", r#"[{"1":["Other"]},null]"#, r#"[{"1":1.5},null]"#] {
         let expected = serde_json::from_value::<Typed>(wrong.parse().unwrap()).unwrap_err();
         assert_eq!(
-            from_value::<Typed>(parse(wrong.as_bytes()).unwrap())
-                .unwrap_err()
-                .to_string(),
+            from_value::<Typed>(parse(wrong.as_bytes()).unwrap()).unwrap_err().to_string(),
             expected.to_string()
         );
     }
@@ -131,12 +110,8 @@ fn typed_values_have_the_same_trees_and_errors() {
 #[test]
 fn literals_take_expressions() {
     let name = "b".to_owned();
-    let tree =
-        json!({ name.repeat(2): -1, &name: [null, {}, [], name, 1 + 1,], "a": [1, 2].len(), });
-    assert_eq!(
-        tree.to_string(),
-        r#"{"a":2,"b":[null,{},[],"b",2],"bb":-1}"#
-    );
+    let tree = json!({ name.repeat(2): -1, &name: [null, {}, [], name, 1 + 1,], "a": [1, 2].len(), });
+    assert_eq!(tree.to_string(), r#"{"a":2,"b":[null,{},[],"b",2],"bb":-1}"#);
 }
 
 /// The tree of `serde_json` takes a map with this key for a text of JSON.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::key::Head;
 use crate::{Key, Outline, Value};
 use few::{FEW_MAX, Few};
-use iter::{Iter, IterMut, Members, MembersMut};
+use iter::{Iter, IterMut, Members};
 use lazy::Lazy;
 
 pub(crate) type Member = (Key, Value);
@@ -43,23 +43,16 @@ impl Map {
 
     /// An empty map with room for members.
     pub fn with_capacity(members: usize) -> Self {
-        Self(if members == 0 {
-            Form::None
-        } else {
-            Form::Few(Few::with_capacity(members))
-        })
+        Self(if members == 0 { Form::None } else { Form::Few(Few::with_capacity(members)) })
     }
 
     /// A map of members whose keys ascend, with room for `spare` more.
-    pub fn from_sorted(
-        mut members: impl ExactSizeIterator<Item = (Key, Value)>,
-        spare: usize,
-    ) -> Self {
+    pub fn from_sorted(mut members: impl ExactSizeIterator<Item = (Key, Value)>, spare: usize) -> Self {
         Self(match members.len() {
             0 if spare == 0 => Form::None,
-            count @ 0..=FEW_MAX => Form::Few(Few::from_fn(count, spare, || {
-                members.next().expect("the length is exact")
-            })),
+            count @ 0..=FEW_MAX => {
+                Form::Few(Few::from_fn(count, spare, || members.next().expect("the length is exact")))
+            }
             _ => many(members.collect()),
         })
     }
@@ -119,21 +112,13 @@ impl Map {
     /// The text of a map that was [read lazily](crate::parse_lazily) and is unchanged. It is what [`Map::write`] appends.
     #[inline]
     pub fn text(&self) -> Option<&[u8]> {
-        if let Form::Lazy(lazy) = &self.0 {
-            Some(lazy.text())
-        } else {
-            None
-        }
+        if let Form::Lazy(lazy) = &self.0 { Some(lazy.text()) } else { None }
     }
 
     /// What a map that has its [text](Map::text) may contain.
     #[inline]
     pub fn outline(&self) -> Option<Outline> {
-        if let Form::Lazy(lazy) = &self.0 {
-            Some(lazy.outline())
-        } else {
-            None
-        }
+        if let Form::Lazy(lazy) = &self.0 { Some(lazy.outline()) } else { None }
     }
 
     /// The value of a key.
@@ -177,11 +162,7 @@ impl Map {
     #[inline]
     pub(crate) fn at(&self, path: &[u8]) -> Option<&Value> {
         let head = Head::of_path(path);
-        if matches!(&self.0, Form::Few(few) if few.lacks(head)) {
-            None
-        } else {
-            self.follow(head, path)
-        }
+        if matches!(&self.0, Form::Few(few) if few.lacks(head)) { None } else { self.follow(head, path) }
     }
 
     /// A function of its own, so that a miss saves no registers.
@@ -248,10 +229,7 @@ impl Map {
 
     /// The place of a key, which may be missing.
     pub fn entry(&mut self, key: impl Into<Key>) -> Entry<'_> {
-        Entry {
-            map: self,
-            key: key.into(),
-        }
+        Entry { map: self, key: key.into() }
     }
 
     /// Removes a key, and returns its value. If there is none, the map stays shared.
@@ -292,25 +270,19 @@ impl Map {
         }
     }
 
-    /// The members in the order of their keys, for changes.
-    pub fn members_mut(&mut self) -> MembersMut<'_> {
-        match self.without_text(0) {
-            Form::Few(few) => MembersMut::Few(few.members_mut().iter_mut()),
-            Form::Many(all) => MembersMut::Many(Arc::make_mut(all).iter_mut()),
-            _ => MembersMut::Few([].iter_mut()),
-        }
-    }
-
     /// Like [`Map::members`], with the keys as strings.
     #[inline]
     pub fn iter(&self) -> Iter<'_> {
         Iter(self.members())
     }
 
-    /// Like [`Map::members_mut`], with the keys as strings.
-    #[inline]
+    /// The members in the order of their keys, for changes.
     pub fn iter_mut(&mut self) -> IterMut<'_> {
-        IterMut(self.members_mut())
+        match self.without_text(0) {
+            Form::Few(few) => IterMut::Few(few.members_mut().iter_mut()),
+            Form::Many(all) => IterMut::Many(Arc::make_mut(all).iter_mut()),
+            _ => IterMut::Few([].iter_mut()),
+        }
     }
 
     /// The keys in their order.
@@ -325,11 +297,10 @@ impl Map {
 
     /// The values in the order of their keys, for changes.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Value> {
-        self.members_mut().map(|(_, value)| value)
+        self.iter_mut().map(|(_, value)| value)
     }
 
-    /// The members in the order of their keys.
-    pub fn into_members(mut self) -> Vec<(Key, Value)> {
+    fn into_members(mut self) -> Vec<(Key, Value)> {
         match std::mem::take(self.without_text(0)) {
             Form::Few(mut few) => few.take_members(),
             Form::Many(all) => Arc::unwrap_or_clone(all).into_iter().collect(),
@@ -340,11 +311,7 @@ impl Map {
     /// The form that has the members. It is not lazy.
     #[inline]
     fn parsed(&self) -> &Form {
-        if let Form::Lazy(lazy) = &self.0 {
-            &lazy.members().0
-        } else {
-            &self.0
-        }
+        if let Form::Lazy(lazy) = &self.0 { &lazy.members().0 } else { &self.0 }
     }
 
     /// The same for a change.

@@ -15,8 +15,8 @@ pub enum Members<'a> {
     Many(btree_map::Iter<'a, Key, Value>),
 }
 
-/// See [`Map::members_mut`].
-pub enum MembersMut<'a> {
+/// See [`Map::iter_mut`].
+pub enum IterMut<'a> {
     #[doc(hidden)]
     Few(slice::IterMut<'a, Member>),
     #[doc(hidden)]
@@ -26,9 +26,6 @@ pub enum MembersMut<'a> {
 /// See [`Map::iter`].
 #[derive(Clone)]
 pub struct Iter<'a>(pub(super) Members<'a>);
-
-/// See [`Map::iter_mut`].
-pub struct IterMut<'a>(pub(super) MembersMut<'a>);
 
 /// The members of a map that is consumed.
 pub type IntoIter = std::iter::Map<vec::IntoIter<Member>, fn(Member) -> (String, Value)>;
@@ -70,17 +67,6 @@ impl DoubleEndedIterator for Members<'_> {
 
 impl ExactSizeIterator for Members<'_> {}
 
-impl<'a> Iterator for MembersMut<'a> {
-    type Item = (&'a Key, &'a mut Value);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        match self {
-            Self::Few(rest) => rest.next().map(|(key, value)| (&*key, value)),
-            Self::Many(rest) => rest.next(),
-        }
-    }
-}
-
 impl<'a> Iterator for Iter<'a> {
     type Item = (&'a String, &'a Value);
 
@@ -107,7 +93,10 @@ impl<'a> Iterator for IterMut<'a> {
     type Item = (&'a String, &'a mut Value);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.0.next().map(|(key, value)| (&**key, value))
+        match self {
+            Self::Few(rest) => rest.next().map(|(key, value)| (&**key, value)),
+            Self::Many(rest) => rest.next().map(|(key, value)| (&**key, value)),
+        }
     }
 }
 
@@ -135,8 +124,6 @@ impl IntoIterator for Map {
     type IntoIter = IntoIter;
 
     fn into_iter(self) -> IntoIter {
-        self.into_members()
-            .into_iter()
-            .map(|(key, value)| (key.into_string(), value))
+        self.into_members().into_iter().map(|(key, value)| (key.into_string(), value))
     }
 }

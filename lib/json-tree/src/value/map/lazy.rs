@@ -26,28 +26,12 @@ pub(super) struct Lazy {
 
 /// The tree of a text with these spans, in which maps are lazy.
 pub(crate) fn lazy_tree(text: String, spans: Vec<Span>, outline: Outline) -> Value {
-    Parser::lazy(
-        &Arc::new(Document {
-            text,
-            spans,
-            outline,
-        }),
-        0,
-        0,
-    )
-    .value()
+    Parser::lazy(&Arc::new(Document { text, spans, outline }), 0, 0).value()
 }
 
 /// The whole tree of a text with these spans.
 pub(crate) fn whole_tree(text: &str, spans: &[Span]) -> Value {
-    Parser {
-        text,
-        spans,
-        document: None,
-        at: 0,
-        span: 0,
-    }
-    .value()
+    Parser { text, spans, document: None, at: 0, span: 0 }.value()
 }
 
 impl Lazy {
@@ -110,19 +94,10 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     fn lazy(document: &'a Arc<Document>, at: usize, span: usize) -> Self {
-        Self {
-            text: &document.text,
-            spans: &document.spans,
-            document: Some(document),
-            at,
-            span,
-        }
+        Self { text: &document.text, spans: &document.spans, document: Some(document), at, span }
     }
 
-    #[expect(
-        clippy::inline_always,
-        reason = "most values are short strings, which a call would copy twice"
-    )]
+    #[expect(clippy::inline_always, reason = "most values are short strings, which a call would copy twice")]
     #[inline(always)]
     fn value(&mut self) -> Value {
         if self.text.as_bytes()[self.at] == b'"'
@@ -146,8 +121,7 @@ impl<'a> Parser<'a> {
             [b'f', ..] => (Value::Bool(false), 5),
             [b'n', ..] => (Value::Null, 4),
             _ => {
-                let (number, end) =
-                    read_number(self.text, self.at).expect("the text has been checked");
+                let (number, end) = read_number(self.text, self.at).expect("the text has been checked");
                 (Value::Number(number), end - self.at)
             }
         };
@@ -165,12 +139,7 @@ impl<'a> Parser<'a> {
     fn skip_map(&mut self) -> Option<Map> {
         let span = self.spans[self.span];
         let document = self.document.filter(|_| span.count > 0)?.clone();
-        let lazy = Lazy {
-            document,
-            start: self.at as u32,
-            span: self.span as u32,
-            members: OnceLock::new(),
-        };
+        let lazy = Lazy { document, start: self.at as u32, span: self.span as u32, members: OnceLock::new() };
         (self.at, self.span) = (span.end as usize, span.next as usize);
         Some(Map(Form::Lazy(Arc::new(lazy))))
     }
@@ -230,9 +199,7 @@ impl<'a> Parser<'a> {
 fn after_value(text: &str, at: usize, value: &Value) -> Option<usize> {
     match value {
         Value::String(own) => after_string(text, at, own),
-        Value::Object(own) if own.is_empty() => {
-            text.as_bytes()[at..].starts_with(b"{}").then_some(at + 2)
-        }
+        Value::Object(own) if own.is_empty() => text.as_bytes()[at..].starts_with(b"{}").then_some(at + 2),
         Value::Object(own) => after_map(text, at, own),
         _ => after_other(text, at, value),
     }
@@ -244,39 +211,27 @@ fn after_other(text: &str, at: usize, value: &Value) -> Option<usize> {
         (b'[', Value::Array(items)) => {
             let mut at = at + 1;
             for (index, item) in items.iter().enumerate() {
-                at = after_value(
-                    text,
-                    if index == 0 {
-                        at
-                    } else {
-                        after(text, at, b',')?
-                    },
-                    item,
-                )?;
+                at = after_value(text, if index == 0 { at } else { after(text, at, b',')? }, item)?;
             }
             after(text, at, b']')
         }
         (b't', Value::Bool(true)) | (b'n', Value::Null) => Some(at + 4),
         (b'f', Value::Bool(false)) => Some(at + 5),
-        (b'-' | b'0'..=b'9', Value::Number(own)) => read_number(text, at)
-            .filter(|(number, _)| number == own)
-            .map(|(_, end)| end),
+        (b'-' | b'0'..=b'9', Value::Number(own)) => {
+            read_number(text, at).filter(|(number, _)| number == own).map(|(_, end)| end)
+        }
         _ => None,
     }
 }
 
 fn after_map(text: &str, at: usize, map: &Map) -> Option<usize> {
     if let Some(own) = map.text() {
-        return text.as_bytes()[at..]
-            .starts_with(own)
-            .then_some(at + own.len());
+        return text.as_bytes()[at..].starts_with(own).then_some(at + own.len());
     }
     let (mut at, mut before) = (at, b'{');
     for (key, value) in map.members() {
         at = after(text, at, std::mem::replace(&mut before, b','))?;
-        at = key
-            .after_name(text.as_bytes(), at)
-            .or_else(|| Some(after_string(text, at, key)? + 1))?;
+        at = key.after_name(text.as_bytes(), at).or_else(|| Some(after_string(text, at, key)? + 1))?;
         at = after_value(text, at, value)?;
     }
     after(text, at + usize::from(before == b'{'), b'}')
@@ -287,9 +242,7 @@ fn after_string(text: &str, at: usize, own: &str) -> Option<usize> {
     let start = after(text, at, b'"')?;
     match plain_string(text, start) {
         Some(content) => (content == own).then_some(start + own.len() + 1),
-        None => Some(unescape(text, start))
-            .filter(|(content, _)| content == own)
-            .map(|(_, end)| end),
+        None => Some(unescape(text, start)).filter(|(content, _)| content == own).map(|(_, end)| end),
     }
 }
 
