@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const PLACES: usize = 1024;
 
 pub(super) struct RecentTexts {
-    /// Its seed is secret.
     hasher: foldhash::fast::RandomState,
     checksums: [AtomicU64; PLACES],
 }
