@@ -5,15 +5,15 @@ use access::{UserInfo, groups, users};
 
 use crate::resources::request::info::RequestInfo;
 
-const COMPONENTS: [&str; 4] = [users::CONTROLLER_MANAGER, users::SCHEDULER, users::PROXY, users::APISERVER];
+const COMPONENTS: [&str; 3] = [users::CONTROLLER_MANAGER, users::SCHEDULER, users::APISERVER];
 
 /// Whether a request from the process of the server is such a one. Over the network, the same users may be stolen credentials.
 pub(super) fn is_routine(user: &UserInfo, info: &RequestInfo) -> bool {
     let is_node = || user.groups.iter().any(|group| *group == groups::NODES);
-    let is_component = || COMPONENTS.contains(&&*user.name) || is_node();
     match (&*info.verb, &*info.group, &*info.resource) {
         _ if !info.subresource.is_empty() => false,
-        ("watch", _, _) | ("update", "coordination.k8s.io", "leases") => is_component(),
+        ("watch", _, _) => true,
+        ("update", "coordination.k8s.io", "leases") => is_node() || COMPONENTS.contains(&&*user.name),
         ("get", "", "nodes" | "configmaps") => is_node(),
         _ => false,
     }
@@ -31,7 +31,7 @@ mod tests {
             ("update", "coordination.k8s.io", "leases", [true, true, false]),
             ("update", "example.com", "leases", [false; 3]),
             ("delete", "coordination.k8s.io", "leases", [false; 3]),
-            ("watch", "", "pods", [true, true, false]),
+            ("watch", "", "pods", [true; 3]),
             ("get", "", "nodes", [true, false, false]),
             ("get", "", "secrets", [false; 3]),
             ("patch", "", "nodes", [false; 3]),
