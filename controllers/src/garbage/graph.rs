@@ -12,7 +12,7 @@
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
 use runtime::{Object as _, OwnerReference};
@@ -152,6 +152,12 @@ impl PartialEq for GraphNode {
 
 impl Eq for GraphNode {}
 
+impl std::hash::Hash for GraphNode {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        self.uid().hash(state);
+    }
+}
+
 /// A reference to an owner in another namespace, which is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WrongNamespace {
@@ -168,7 +174,8 @@ pub(crate) struct Effects {
 
 #[derive(Debug, Default)]
 pub(crate) struct Graph {
-    items: BTreeSet<GraphNode>,
+    /// Nothing iterates over them.
+    items: HashSet<GraphNode>,
     /// The objects that cause panics. They have no edges.
     aside: BTreeSet<GraphNode>,
     dependents: BTreeMap<String, BTreeSet<String>>,

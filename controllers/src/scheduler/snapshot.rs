@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/scheduler/backend/cache`.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use api_objects::selector::includes;
@@ -42,8 +42,8 @@ pub(crate) struct Snapshot {
     journal: VecDeque<PlacementChange>,
     /// Number of all changes.
     position: u64,
-    /// Node of each counted pod, by uid.
-    placed: BTreeMap<String, String>,
+    /// Node of each counted pod, by uid. Nothing iterates over them.
+    placed: HashMap<String, String>,
     /// Node of each pod that was set aside, by uid. What such a pod takes and forbids is unknown.
     pub(crate) uncounted: BTreeMap<String, String>,
     /// Number of nodes that have an image, by its name.

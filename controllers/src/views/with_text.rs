@@ -4,10 +4,9 @@
 use std::ops::Deref;
 
 use json_tree::Value;
-use runtime::{Metadata, View};
+use runtime::{Metadata, Text, View};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
-use serde_json::value::RawValue;
 
 /// The nesting that serde_json decodes.
 const DEPTH_MAX: usize = 127;
@@ -15,15 +14,15 @@ const DEPTH_MAX: usize = 127;
 /// A view and the text of the object.
 #[derive(Debug, Clone)]
 pub(crate) struct WithText<T> {
-    text: Box<RawValue>,
+    text: Box<str>,
     view: T,
 }
 
 impl<T> WithText<T> {
     /// The whole object without `managedFields`. An update without this field does not change it.
     pub(crate) fn tree(&self) -> Value {
-        let text = self.text.get().as_bytes().to_vec();
-        let mut tree = json_tree::parse_lazily(text.into()).expect("the text was parsed before");
+        let text = self.text.as_bytes().to_vec();
+        let mut tree = json_tree::parse_lazily(text.into()).expect("an API server sends JSON");
         api_objects::tree::remove(&mut tree, "metadata.managedFields");
         tree
     }
@@ -39,12 +38,12 @@ impl<T> Deref for WithText<T> {
 
 impl<'de, T: DeserializeOwned> Deserialize<'de> for WithText<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = Box::<RawValue>::deserialize(deserializer)?;
+        let Text(text) = Text::deserialize(deserializer)?;
         // The view skips unknown fields at any depth, but the tree has them.
-        if json_tree::is_deeper_than(text.get().as_bytes(), DEPTH_MAX) {
+        if json_tree::is_deeper_than(text.as_bytes(), DEPTH_MAX) {
             return Err(D::Error::custom("recursion limit exceeded"));
         }
-        let view = runtime::client::decode(text.get()).map_err(D::Error::custom)?;
+        let view = runtime::client::decode(&text).map_err(D::Error::custom)?;
         Ok(WithText { text, view })
     }
 }
@@ -79,7 +78,7 @@ mod tests {
                 "[".repeat(levels - 1),
                 "]".repeat(levels - 1)
             );
-            serde_json::from_str::<WithText<Deployment>>(&text)
+            runtime::client::decode::<WithText<Deployment>>(&text)
         };
         assert!(nested(DEPTH_MAX).expect("a Deployment").tree().is_object());
         assert!(nested(DEPTH_MAX + 1).is_err());

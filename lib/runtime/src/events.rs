@@ -253,9 +253,9 @@ struct Source {
 
 #[derive(Default)]
 struct RecentEvents {
-    known: BTreeMap<Identity, WrittenEvent>,
+    known: BTreeMap<Arc<Identity>, WrittenEvent>,
     correlator: Correlator,
-    order: VecDeque<Identity>,
+    order: VecDeque<Arc<Identity>>,
     expiry: Expiry,
     dropped: u64,
     drops_logged: Option<tokio::time::Instant>,
@@ -298,7 +298,8 @@ impl RecentEvents {
     }
 
     fn remember(&mut self, identity: Identity, known: WrittenEvent) {
-        if self.known.insert(identity.clone(), known).is_none() {
+        let identity = Arc::new(identity);
+        if self.known.insert(Arc::clone(&identity), known).is_none() {
             self.order.push_back(identity);
         }
         while self.order.len() > REMEMBERED_MAX {

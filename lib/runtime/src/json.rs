@@ -8,15 +8,49 @@ mod reader;
 use std::borrow::Cow;
 
 use json_tree::Value;
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::Error;
 
 use self::reader::Reader;
+pub(crate) use self::reader::TEXT;
 use crate::metadata::ListMetadata;
 
 /// The zero value of a time in the API.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
+
+/// The JSON of a value. The decoder of this crate only finds its end, and does not check it.
+#[derive(Debug, Clone)]
+pub struct Text(pub Box<str>);
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_newtype_struct(TEXT, TextVisitor).map(Text)
+    }
+}
+
+struct TextVisitor;
+
+impl<'de> Visitor<'de> for TextVisitor {
+    type Value = Box<str>;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("any value")
+    }
+
+    fn visit_borrowed_str<E>(self, text: &str) -> Result<Box<str>, E> {
+        Ok(text.into())
+    }
+
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Box<str>, D::Error> {
+        Value::deserialize(deserializer).map(|tree| tree.to_string().into())
+    }
+}
+
+/// Decodes the [`TEXT`] of a part of an object. The error has no position, because the reader of the object adds one.
+pub(crate) fn part<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+    T::deserialize(&mut Reader::new(text))
+}
 
 /// Decodes the value at the start of `text` and returns it with its length in bytes.
 ///

@@ -42,6 +42,7 @@ pub use events::{Recorder, Regarding, Severity};
 pub use exact::exact;
 pub use expectations::Expectations;
 pub use follow::Source;
+pub use json::Text;
 pub use metadata::{Key, Labels, Metadata, OwnerReference};
 pub use object::{Object, Typed, View};
 pub use pace::Pace;

@@ -3,15 +3,28 @@
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash, Hasher};
+use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::json;
 
 /// Number of values that can be found again. A value displaces an earlier one at its place, which only costs another copy.
 const PLACES: usize = 8192;
 
 static RECENT: [Mutex<Option<Weak<dyn Any + Send + Sync>>>; PLACES] = [const { Mutex::new(None) }; PLACES];
+
+/// Number and length of the texts that are remembered with their values. The next version of an object, and the next pod of a
+/// template, have mostly the same ones, which are then compared instead of decoded.
+const TEXTS: usize = 1024;
+const TEXT_BYTES_MAX: usize = 4096;
+
+type DecodedText = (Box<str>, Weak<dyn Any + Send + Sync>);
+
+static DECODED: [Mutex<Option<DecodedText>>; TEXTS] = [const { Mutex::new(None) }; TEXTS];
 
 /// A value that can be [`Shared`].
 pub trait Part: Hash + PartialEq + Send + Sync + 'static {
@@ -54,9 +67,38 @@ impl<T> Default for Shared<T> {
     }
 }
 
-impl<'de, T: Deserialize<'de> + Part> Deserialize<'de> for Shared<T> {
+impl<'de, T: DeserializeOwned + Part> Deserialize<'de> for Shared<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        T::deserialize(deserializer).map(Self::from)
+        deserializer.deserialize_newtype_struct(json::TEXT, PartVisitor(PhantomData))
+    }
+}
+
+struct PartVisitor<T>(PhantomData<T>);
+
+impl<'de, T: DeserializeOwned + Part> Visitor<'de> for PartVisitor<T> {
+    type Value = Shared<T>;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("a part of an object")
+    }
+
+    fn visit_borrowed_str<E: serde::de::Error>(self, text: &str) -> Result<Shared<T>, E> {
+        let hash = foldhash::fast::FixedState::default().hash_one((TypeId::of::<T>(), text));
+        let place = || DECODED[hash as usize % TEXTS].lock().unwrap_or_else(PoisonError::into_inner);
+        let known =
+            place().as_ref().filter(|(known, _)| **known == *text).and_then(|(_, value)| value.upgrade());
+        if let Some(known) = known.and_then(|known| known.downcast().ok()) {
+            return Ok(Shared(Some(known)));
+        }
+        let shared = Shared::from(json::part::<T>(text).map_err(E::custom)?);
+        if let Some(value) = shared.0.as_ref().filter(|_| text.len() <= TEXT_BYTES_MAX) {
+            *place() = Some((text.into(), Arc::<T>::downgrade(value)));
+        }
+        Ok(shared)
+    }
+
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Shared<T>, D::Error> {
+        T::deserialize(deserializer).map(Shared::from)
     }
 }
 
@@ -120,4 +162,21 @@ fn equal_values_are_kept_once_and_only_while_they_are_used() {
     one.clear();
     assert_eq!((one.len(), other.len(), other.0.as_ref().map(Arc::strong_count)), (0, 1, Some(1)));
     assert!(one == Shared::default() && other != Shared::default());
+}
+
+#[test]
+fn a_known_text_gives_its_own_value_of_the_wanted_type() {
+    let mut kept = Vec::new();
+    for number in (0..3 * TEXTS).flat_map(|number| [number, number, number / 2]) {
+        let text = format!("[{number}]");
+        let (mut whole, _) = json::first::<Shared<Vec<usize>>>(&text).expect("numbers");
+        let (signed, _) = json::first::<Shared<Vec<isize>>>(&text).expect("numbers");
+        assert_eq!((whole[0], signed[0].cast_unsigned()), (number, number));
+        assert!(json::first::<Shared<Vec<String>>>(&text).is_err());
+        // A change of the only reference must not reach the next reader of the text.
+        if number % 2 == 0 {
+            whole[0] += 1;
+        }
+        kept.push((whole, signed));
+    }
 }

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use json_tree::{nested_length, plain_len};
-use serde::de::value::{MapAccessDeserializer, MapDeserializer};
+use serde::de::value::MapAccessDeserializer;
 use serde::de::{
     DeserializeSeed, Deserializer, Error as _, Expected, IntoDeserializer as _, MapAccess, SeqAccess, Visitor,
 };
@@ -15,8 +15,8 @@ use serde_json::{Error, Number, Result};
 
 /// The nesting that is decoded, as by `serde_json`. Skipped values may be deeper.
 const DEPTH_MAX: u8 = 127;
-/// The name by which `serde_json::value::RawValue` asks for the text of a value.
-const RAW_VALUE: &str = "$serde_json::private::RawValue";
+/// The name of a newtype that gets the text of its value from this reader, and the value from any other.
+pub(crate) const TEXT: &str = "runtime::Text";
 
 pub(super) struct Reader<'de> {
     text: &'de str,
@@ -104,6 +104,23 @@ impl<'de> Reader<'de> {
     /// Returns the next name of the open map, and moves to its value.
     #[inline(never)]
     pub(super) fn name(&mut self) -> Result<Option<Cow<'de, str>>> {
+        let before = if self.is_first { b'{' } else { b',' };
+        // Nearly every name has no white space around it, and no escape.
+        if let Some([mark, b'"', rest @ ..]) =
+            self.text.as_bytes().get(self.at - usize::from(self.is_first)..)
+            && *mark == before
+            && let length = plain_len(rest)
+            && rest[length..].starts_with(b"\":")
+        {
+            let start = self.text.len() - rest.len();
+            (self.at, self.is_first) = (start + length + 2, false);
+            return Ok(Some(Cow::Borrowed(&self.text[start..start + length])));
+        }
+        self.any_name()
+    }
+
+    #[inline(never)]
+    fn any_name(&mut self) -> Result<Option<Cow<'de, str>>> {
         if !self.has_item(b'}')? {
             return Ok(None);
         }
@@ -123,7 +140,7 @@ impl<'de> Reader<'de> {
         self.close(b']')
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn string(&mut self, expected: &dyn Expected) -> Result<Cow<'de, str>> {
         if self.peek() != b'"' {
             return Err(self.mismatch(expected));
@@ -283,8 +300,8 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     #[inline]
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value> {
-        if name == RAW_VALUE {
-            return visitor.visit_map(MapDeserializer::new(std::iter::once((name, self.skip()?))));
+        if name == TEXT {
+            return visitor.visit_borrowed_str(self.skip()?);
         }
         visitor.visit_newtype_struct(self)
     }
@@ -381,10 +398,9 @@ mod tests {
 
     use serde::Deserialize;
     use serde::de::DeserializeOwned;
-    use serde_json::value::RawValue;
     use serde_json::{Value, json};
 
-    use crate::json::first;
+    use crate::json::{Text, first};
 
     #[derive(Debug, PartialEq, Deserialize)]
     enum Choice {
@@ -438,7 +454,7 @@ mod tests {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 33) as usize % bound
         };
-        let mut accepted = [0; 9];
+        let mut accepted = [0; 11];
         for _ in 0..2000 {
             let tree = tree(&mut random, 3);
             let text = if random(4) == 0 { format!("{tree:#}") } else { tree.to_string() };
@@ -451,14 +467,16 @@ mod tests {
                 check::<(Value, Value)>(&text),
                 check::<BTreeMap<u32, Value>>(&text),
                 check::<BTreeMap<String, String>>(&text),
+                check::<crate::Shared<crate::Labels>>(&text),
+                check::<crate::Shared<Vec<Option<String>>>>(&text),
                 if tree.is_array() { 0 } else { check::<Fields>(&text) },
             ];
             accepted.iter_mut().zip(results).for_each(|(sum, result)| *sum += result);
-            assert_eq!(first::<Box<RawValue>>(&text).expect("any value").0.get(), text);
+            assert_eq!(*first::<Text>(&text).expect("any value").0.0, text);
             if tree.is_object() {
                 let cut = &text[..text.floor_char_boundary(random(text.len()))];
                 assert!(first::<Fields>(cut).is_err() && first::<Value>(cut).is_err(), "{cut}");
-                assert!(first::<Box<RawValue>>(cut).is_err(), "{cut}");
+                assert!(first::<Text>(cut).is_err(), "{cut}");
             }
         }
         assert!(accepted.iter().all(|count| *count > 20), "{accepted:?}");
