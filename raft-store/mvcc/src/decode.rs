@@ -41,11 +41,12 @@ impl<'a> Fields<'a> {
         Some(value)
     }
 
+    #[inline]
     fn varint(&self, field: u8, kind: WireType) -> Option<(u64, &'a [u8])> {
-        let mut rest = self.rest.strip_prefix(&[field << 3 | kind as u8])?;
+        let rest = self.rest.strip_prefix(&[field << 3 | kind as u8])?;
         match rest {
             [small @ ..0x80, rest @ ..] => Some((u64::from(*small), rest)),
-            _ => Some((decode_varint(&mut rest).ok()?, rest)),
+            _ => long_varint(rest),
         }
     }
 
@@ -178,6 +179,11 @@ impl Transactions {
         }
         Some(self.strings[position].clone())
     }
+}
+
+#[inline(never)]
+fn long_varint(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
+    Some((decode_varint(&mut bytes).ok()?, bytes))
 }
 
 /// `Some(None)` for a field that is absent.

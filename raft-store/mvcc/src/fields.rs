@@ -142,11 +142,17 @@ impl<'a> Fields<'a> {
 
     /// The tag of a field, and its value or its length.
     #[inline]
-    fn head(&mut self, field: u32, kind: WireType, mut number: u64) {
+    fn head(&mut self, field: u32, kind: WireType, number: u64) {
         if number < 0x80 {
-            return self.0.extend_from_slice(&[tag(field, kind), number as u8]);
+            self.0.extend_from_slice(&[tag(field, kind), number as u8]);
+        } else {
+            self.long_head(tag(field, kind), number);
         }
-        self.0.push(tag(field, kind));
+    }
+
+    #[inline(never)]
+    fn long_head(&mut self, tag: u8, mut number: u64) {
+        self.0.push(tag);
         while number >= 0x80 {
             self.0.push(number as u8 | 0x80);
             number >>= 7;

@@ -48,7 +48,8 @@ pub struct State {
     view: View,
     history: History,
     feature_level: u32,
-    bases: Bases,
+    /// Absent in a branch, whose versions are not kept for long.
+    bases: Option<Bases>,
 }
 
 impl Default for State {
@@ -69,14 +70,15 @@ impl State {
     ) -> Self {
         let view = View::restored(revision, Vec::from_iter(entries));
         let history = History::restored(compacted, changes);
-        Self { view, history, feature_level, bases: Bases::default() }.hashed_in(HashForm::at(feature_level))
+        Self { view, history, feature_level, bases: Some(Bases::default()) }
+            .hashed_in(HashForm::at(feature_level))
     }
 
     /// A private state with the objects of a view and no history, whose next change follows `revision`. Transactions can be
     /// tried on it.
     pub fn branch(mut view: View, revision: Revision) -> Self {
         view.advance(revision);
-        Self { view, history: History::restored(revision, []), feature_level: 0, bases: Bases::default() }
+        Self { view, history: History::restored(revision, []), feature_level: 0, bases: None }
     }
 
     /// The same objects without history, at a revision that is not below this one.
@@ -192,8 +194,9 @@ impl State {
         match operation {
             Operation::Put(object) => {
                 let text = object.bytes.read();
-                let bytes =
-                    self.bases.share(object, &text, previous.as_ref().map(|previous| &previous.object));
+                let earlier = previous.as_ref().map(|previous| &previous.object);
+                let shared = self.bases.as_mut().map(|bases| bases.share(object, &text, earlier));
+                let bytes = shared.unwrap_or_else(|| object.bytes.clone());
                 let similar = nearest.map_or(object, |(Ok(entry) | Err(entry))| &entry.object);
                 let kind = if previous.is_some() { ChangeKind::Updated } else { ChangeKind::Created };
                 let created = previous.as_ref().map_or(revision, |previous| previous.created);
