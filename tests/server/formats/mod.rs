@@ -8,6 +8,9 @@
 //! `1-history` has the history on disk without compression, `2-history` has it with an index value for each object, and
 //! `3-history` has it in format 3. Each has seven versions of one ConfigMap. Builds for amd64 have written all of them.
 //!
+//! `3-snapshot` has a snapshot with whole objects and SHA-256, and `4-snapshot` has one with edits and XXH3. Each has similar
+//! ConfigMaps, some of which the log changes after the snapshot.
+//!
 //! A release that writes another format adds a pair of files. The existing ones are never changed.
 
 use std::collections::BTreeMap;
