@@ -15,12 +15,13 @@ use crate::resources::storage::empties;
 use crate::state::context::Context;
 use crate::state::reviewers::Attempts;
 use bytes::Bytes;
+use json_tree::json;
 use kinds::{Subresource, field, tree, write};
 use mvcc::{Entry, Key, Precondition};
 use schema::Tree;
 use schema::budget::OBJECT;
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// Number of names tried for one `generateName`.
 const NAMES_MAX: usize = 8;
@@ -283,6 +284,8 @@ impl Identity {
 
     /// Sets the object's name, uid and time.
     fn give(&mut self, context: &Context, tree: &mut Tree, now: &str) {
+        static KEYS: LazyLock<[json_tree::Key; 3]> =
+            LazyLock::new(|| ["metadata", "uid", "creationTimestamp"].map(json_tree::Key::from));
         let prefix = tree::str_at(tree, "metadata.generateName");
         if tree::str_at(tree, "metadata.name").is_empty() && !prefix.is_empty() {
             let short = prefix.char_indices().nth(PREFIX_MAX).map_or(prefix, |(end, _)| &prefix[..end]);
@@ -290,8 +293,14 @@ impl Identity {
             let name = [short, suffix.as_str()].concat();
             tree::set(tree, "metadata.name", name);
         }
-        tree::set(tree, "metadata.uid", self.uid.as_str());
-        tree::set(tree, "metadata.creationTimestamp", now);
+        let [metadata, uid, created] = &*KEYS;
+        match tree.as_object_mut().and_then(|object| object.get_key_mut(metadata)) {
+            Some(Tree::Object(metadata)) => {
+                metadata.put(uid.clone(), self.uid.as_str().into());
+                metadata.put(created.clone(), now.into());
+            }
+            _ => tree::set(tree, "metadata", json!({"uid": self.uid, "creationTimestamp": now})),
+        }
     }
 }
 

@@ -237,8 +237,16 @@ struct Admitted {
     wanted: Tree,
     /// The decision of the quotas.
     charged: ApiResult<()>,
-    /// Whether the object equals the stored one.
-    is_unchanged: bool,
+    consequence: Consequence,
+}
+
+/// What an admitted update does to the stored object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Consequence {
+    Nothing,
+    Change,
+    /// The update removes the last finalizer of an object that is marked for deletion.
+    Deletion,
 }
 
 /// The result of one attempt.
@@ -283,11 +291,11 @@ impl Update<'_> {
             linearizable(context).await?
         };
         let mut effects = Effects::requiring(Precondition::AtRevision(key.clone(), self.entry.revision));
-        let Admitted { wanted, charged, is_unchanged } = self.admitted(wanted, &view, &mut effects)?;
+        let Admitted { wanted, charged, consequence } = self.admitted(wanted, &view, &mut effects)?;
         drop(view);
         admission::ask_to_validate(subject, &wanted, Some(&self.old), tries).await?;
         charged?;
-        self.store(key, wanted, is_unchanged, effects).await
+        self.store(key, wanted, consequence, effects).await
     }
 
     /// The object with the field managers that the update leaves, if a webhook converts the versions of the kind.
@@ -333,10 +341,12 @@ impl Update<'_> {
         let charged = admission::charge(&mut review, &wanted, Some(&self.old));
         wanted = empties::settled(&kind.schema, Cow::Owned(wanted)).into_owned();
         let is_unchanged = managed::keep_times(&mut wanted, &self.old);
-        if self.finishes(&wanted) {
+        let mut consequence = if is_unchanged { Consequence::Nothing } else { Consequence::Change };
+        if deletion::finished_by_update(&wanted, &self.old) && namespace_is_finished(kind, &wanted) {
             admission::release(&mut review, &self.old);
+            consequence = Consequence::Deletion;
         }
-        Ok(Admitted { wanted, charged, is_unchanged })
+        Ok(Admitted { wanted, charged, consequence })
     }
 
     fn check_preconditions(&self, wanted: &mut Tree, patched: bool) -> ApiResult<()> {
@@ -366,11 +376,6 @@ impl Update<'_> {
             crate::resources::storage::codec::set_revision(wanted, self.entry.revision);
         }
         Ok(())
-    }
-
-    /// Whether the update removes the last finalizer of an object that is marked for deletion.
-    fn finishes(&self, wanted: &Tree) -> bool {
-        deletion::finished_by_update(wanted, &self.old) && namespace_is_finished(self.kind, wanted)
     }
 
     /// Refuses a result that lacks a part of the stored object without the writer's knowledge.
@@ -416,7 +421,7 @@ impl Update<'_> {
         &self,
         key: &Key,
         wanted: Tree,
-        is_unchanged: bool,
+        consequence: Consequence,
         effects: Effects,
     ) -> ApiResult<Outcome> {
         self.check_is_whole(&wanted)?;
@@ -426,11 +431,11 @@ impl Update<'_> {
                 Box::pin(conversion::as_if_stored(&self.context.server, self.kind, key.clone(), wanted));
             return Ok(Outcome::Written(WriteOutcome::Only(read.await?, false)));
         }
-        if self.finishes(&wanted) {
+        if consequence == Consequence::Deletion {
             self.check_size(&wanted)?;
             return Box::pin(self.finish(key, wanted, effects)).await;
         }
-        if is_unchanged && !self.is_outdated(key)? {
+        if consequence == Consequence::Nothing && !self.is_outdated(key)? {
             return Ok(Outcome::Written(WriteOutcome::Updated(self.entry.clone())));
         }
         let object =
