@@ -44,12 +44,15 @@ pub fn prepare_create(strategy: &dyn Strategy, gates: Gates, obj: &mut Value) {
 /// error.
 pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> Errors {
     let (resource, validate) = (strategy.resource(), || compiling(strategy, || strategy.validate(obj)));
+    if !resource.is_stored() {
+        return validate();
+    }
     let common = meta::validate_plain(obj, resource.namespaced, path_segment_rule);
     if common.is_empty() {
         return meta::with_accepted(obj, None, validate);
     }
     let errors = validate();
-    if errors.is_empty() && resource.is_stored() { common } else { errors }
+    if errors.is_empty() { common } else { errors }
 }
 
 /// Prepares a decoded object for validation as the replacement of `old`. The metadata that only the server

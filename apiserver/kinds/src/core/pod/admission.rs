@@ -480,4 +480,17 @@ mod tests {
         assert_eq!(apply_runtime_class(&mut pod, Some(&class)), Ok(()));
         assert_eq!(pod["spec"], json!({"overhead": {"memory": "1Ki"}, "tolerations": [other, limited(60)]}));
     }
+
+    #[test]
+    fn other_seconds_do_not_change_the_tolerations_of_later_pods() {
+        let seconds_of = |seconds| {
+            let mut pod = json!({"spec": {}});
+            default_tolerations(&mut pod, seconds);
+            Vec::from_iter(
+                list_at(&pod, "spec.tolerations").iter().map(|one| int_at(one, "tolerationSeconds")),
+            )
+        };
+        assert_eq!(seconds_of(TolerationSeconds { not_ready: 300, unreachable: 20 }), [Some(300), Some(20)]);
+        assert_eq!(seconds_of(TolerationSeconds::default()), [Some(300), Some(300)]);
+    }
 }
