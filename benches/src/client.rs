@@ -76,6 +76,8 @@ pub struct Target {
     tls: Arc<rustls::ClientConfig>,
     name: ServerName<'static>,
     token: Option<HeaderValue>,
+    /// The administrator that the requests impersonate.
+    impersonated: Option<&'static str>,
 }
 
 impl Target {
@@ -104,7 +106,13 @@ impl Target {
             .as_ref()
             .map(|token| HeaderValue::try_from(format!("Bearer {token}")))
             .transpose()?;
-        Ok(Self { address, tls: Arc::new(config), name: ServerName::try_from(host)?, token })
+        Ok(Self {
+            address,
+            tls: Arc::new(config),
+            name: ServerName::try_from(host)?,
+            token,
+            impersonated: None,
+        })
     }
 
     /// The same server with another token.
@@ -159,6 +167,11 @@ enum Sender {
 }
 
 impl Connection {
+    /// Sends the next requests as another administrator, or again as the user of the connection.
+    pub fn impersonate(&mut self, user: Option<&'static str>) {
+        self.target.impersonated = user;
+    }
+
     /// Sends a request and reads the complete answer. Fails if the status is 400 or higher.
     pub async fn send(&mut self, call: &Call) -> anyhow::Result<Answer> {
         let response = self.open(call).await?;
@@ -204,6 +217,9 @@ impl Connection {
         }
         if let Some(token) = &self.target.token {
             request = request.header(header::AUTHORIZATION, token);
+        }
+        if let Some(user) = self.target.impersonated {
+            request = request.header("impersonate-user", user).header("impersonate-group", "system:masters");
         }
         let (address, body) = (&self.target.address, Full::new(call.body.clone()));
         match &mut self.sender {

@@ -42,8 +42,10 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> anyhow::Result<
     let requests = if options.quick { REQUESTS / 10 } else { REQUESTS };
     let mut grown = Vec::new();
     for (name, request, recorded) in requests::ROWS {
+        client.warm_up(request).await?;
+        tokio::time::sleep(AFTERMATH / 2).await;
         let load = async {
-            for number in 0..requests {
+            for number in 1..=requests {
                 client.send(request, number).await?;
             }
             wait(AFTERMATH).await

@@ -83,6 +83,20 @@ impl Client {
         Ok(Self { http1, http2, leases, pod })
     }
 
+    /// Sends the first request of a row as another user. It is slow, because valgrind translates its code, and a server moves
+    /// the requests of a user with a slow one to other threads for a while.
+    pub(super) async fn warm_up(&mut self, request: Request) -> Result<()> {
+        self.impersonate(Some("warm-up"));
+        self.send(request, 0).await?;
+        self.impersonate(None);
+        Ok(())
+    }
+
+    fn impersonate(&mut self, user: Option<&'static str>) {
+        self.http1.impersonate(user);
+        self.http2.impersonate(user);
+    }
+
     /// Sends one request of a row.
     pub(super) async fn send(&mut self, request: Request, number: u32) -> Result<()> {
         let call = self.call(request, number)?;
