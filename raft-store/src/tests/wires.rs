@@ -67,7 +67,7 @@ impl Sent {
                 let mut entries = std::mem::take(&mut self.append.entries);
                 for entry in &append.entries {
                     let index = |entry: &bytes::Bytes| position(entry).map(|position| position.index);
-                    entries.retain(|known| index(known) < index(entry));
+                    while entries.pop_if(|last| index(last) >= index(entry)).is_some() {}
                     entries.push(entry.clone());
                 }
                 self.append = message::AppendRequest { entries, ..append.clone() };
