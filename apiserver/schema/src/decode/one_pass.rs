@@ -11,9 +11,10 @@ pub(super) mod tree;
 
 use json_tree::Key;
 
+use super::conform::{is_empty, may_stay_empty, unset};
 use super::empties::{Empties, SELECTOR};
+use super::leaf;
 use super::scan::Step;
-use super::{conform, leaf};
 use crate::budget::{MAP, Size};
 use crate::node::{Field, Fill, NAMES_MAX, Schema, Struct};
 use crate::{Object, Tree, default};
@@ -134,9 +135,9 @@ impl Assembly {
         let field = &open.inner.fields[position];
         if field.omission.pointer {
             self.keep(open, position, value);
-        } else if field.omission.omit_empty && conform::is_empty(&field.child, &value) {
+        } else if field.omission.omit_empty && is_empty(&field.child, &value) {
             if value.is_array() || value.is_object() {
-                if conform::may_stay_empty(&field.name) {
+                if may_stay_empty(&field.name) {
                     return None;
                 }
                 let first = self.empties.len();
@@ -235,7 +236,7 @@ pub(crate) fn scalar(schema: &Schema, mut value: Tree) -> Option<Tree> {
 /// Returns what the general steps make of the missing fields of a struct.
 fn fills(inner: &Struct) -> Box<[Fill]> {
     let fill = |(position, field): (usize, &Field)| {
-        let zero = inner.always.contains(&position).then(|| conform::unset(field));
+        let zero = inner.always.contains(&position).then(|| unset(field));
         let defaulted = match zero.clone() {
             Some(mut value) => {
                 default::of_present(field, &mut value, None);

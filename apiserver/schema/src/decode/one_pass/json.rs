@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use json_tree::{Key, plain_len};
 
-use super::{Assembly, Defaults, Ordinary, printed, scalar};
+use super::{Assembly, DEPTH_MAX, Defaults, Ordinary, printed, scalar};
 use crate::decode::scan::{self, Step};
 use crate::node::{Schema, Shape, Struct};
 use crate::{Object, Tree};
@@ -76,7 +76,8 @@ impl<'a> Reader<'a> {
     fn unparsed(&mut self) -> Option<Tree> {
         if self.keeps_texts && self.peek() == b'{' && !self.rest().starts_with(b"{}") {
             let rest = self.rest();
-            if let Some(length) = printed::length(rest, self.assembly) {
+            if let Some((length, weight)) = printed::measure(rest, DEPTH_MAX - self.assembly.depth) {
+                self.assembly.count(weight)?;
                 self.at += length;
                 return Some(Tree::Object(Object::from_text(rest[..length].to_vec().into())));
             }

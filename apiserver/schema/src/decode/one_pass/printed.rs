@@ -3,15 +3,14 @@
 
 use json_tree::plain_len;
 
-use super::{Assembly, DEPTH_MAX};
 use crate::budget::MAP;
 
-/// Returns the length of the value at the start of a UTF-8 text, if it is in printed form, and counts its values.
-pub(super) fn length(text: &[u8], assembly: &mut Assembly) -> Option<usize> {
+/// Returns the length and the weight of the value at the start of a UTF-8 text, if it is in printed form and has at most this
+/// many levels.
+pub(super) fn measure(text: &[u8], levels: usize) -> Option<(usize, usize)> {
     let mut weight = 0;
-    let rest = after_value(text, DEPTH_MAX.checked_sub(assembly.depth)?, &mut weight)?;
-    assembly.count(weight)?;
-    Some(text.len() - rest.len())
+    let rest = after_value(text, levels, &mut weight)?;
+    Some((text.len() - rest.len(), weight))
 }
 
 /// Returns what follows a value with at most this many levels.
