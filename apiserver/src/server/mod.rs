@@ -15,6 +15,8 @@ mod encoding;
 mod epochs;
 #[cfg(test)]
 mod large_clusters;
+#[cfg(test)]
+mod lean_reads;
 mod notice;
 pub mod proxy;
 #[cfg(test)]
