@@ -38,7 +38,9 @@ struct Topics {
 
 /// The topics of a resource. No index is empty, and a kind has few attributes.
 #[derive(Default)]
-struct Indexes(Vec<(Index, HashMap<IndexValue, Arc<Topic>, HashSeed>)>);
+struct Indexes(Vec<(Index, TopicsByValue)>);
+
+type TopicsByValue = HashMap<IndexValue, Arc<Topic>, HashSeed>;
 
 /// The property by which a topic selects objects.
 #[derive(Clone, PartialEq)]

@@ -14,10 +14,19 @@ use serde_json::Error;
 
 use self::reader::Reader;
 pub(crate) use self::reader::TEXT;
-use crate::metadata::ListMetadata;
 
 /// The zero value of a time in the API.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
+
+/// `metadata` of a list.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ListMetadata {
+    /// The position in the server's history at which the list was read.
+    pub resource_version: String,
+    /// Number of objects after those on this page.
+    pub remaining_item_count: u64,
+}
 
 /// The JSON of a value. The decoder of this crate only finds its end, and does not check it.
 #[derive(Debug, Clone)]

@@ -8,6 +8,7 @@ use std::fmt;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+pub use crate::json::ListMetadata;
 use crate::shared::Shared;
 
 /// The values of labels by their names.
@@ -19,16 +20,6 @@ pub type Labels = BTreeMap<String, String>;
 pub struct Key {
     pub namespace: String,
     pub name: String,
-}
-
-/// `metadata` of a list.
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct ListMetadata {
-    /// The position in the server's history at which the list was read.
-    pub resource_version: String,
-    /// Number of objects after those on this page.
-    pub remaining_item_count: u64,
 }
 
 impl Key {

@@ -271,7 +271,7 @@ impl Renderer<'_> {
         if is_as_stored {
             let start = out.len();
             self.codec.write(self.kind, content, item, out)?;
-            if let Some(object) = self.to_make_lean(content) {
+            if let Some(object) = self.lean_object(content) {
                 let end = out.len() - (object.bytes.len() - object.metadata.end as usize);
                 lean::remove_managed_fields(out, start..end);
             }
@@ -290,7 +290,7 @@ impl Renderer<'_> {
     }
 
     /// The stored object, if its managed fields are to be left out and its metadata is written as it is stored.
-    fn to_make_lean<'a>(&self, content: Content<'a>) -> Option<&'a mvcc::Object> {
+    fn lean_object<'a>(&self, content: Content<'a>) -> Option<&'a mvcc::Object> {
         let Content::Entry(entry, _) = content else { return None };
         (self.is_lean && entry.object.sealing.is_none() && !self.codec.is_too_deep(entry))
             .then_some(&entry.object)
@@ -351,7 +351,7 @@ impl Renderer<'_> {
         out.extend_from_slice(br#"","metadata":"#);
         let start = out.len();
         self.write_metadata(content, out)?;
-        if self.to_make_lean(content).is_some() {
+        if self.lean_object(content).is_some() {
             lean::remove_managed_fields(out, start..out.len());
         }
         out.push(b'}');
