@@ -55,8 +55,9 @@ pub use inspection::{inspect, inspect_running};
 pub use log::Damage;
 pub use member_id::MemberId;
 pub use mvcc::{
-    Change, ChangeKind, Compacted, Entry, FEATURE_LEVEL_MAX, Feature, Interest, Key, Object, ObjectBytes,
-    Operation, Origin, Outcome, Precondition, REFUSED_BY_FENCE, Revision, StateHash, Term, Transaction, View,
+    Change, ChangeKind, Compacted, Entry, FEATURE_LEVEL_MAX, Feature, HashForm, Interest, Key, Object,
+    ObjectBytes, Operation, Origin, Outcome, Precondition, REFUSED_BY_FENCE, Revision, StateHash, Term,
+    Transaction, View,
 };
 pub use replica::{
     AnnounceOutcome, Medium, MemberInfo, MemberLevel, MembershipError, MemorySnapshot, Position, RaiseError,

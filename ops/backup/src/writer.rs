@@ -1,7 +1,8 @@
 //! The backups and the archive of one server in one directory. All functions block.
 //!
 //! Another thread writes the snapshot of a new backup, and the previous archive continues meanwhile. The new backup appears
-//! with all frames since its snapshot, so the last backup of a server always reaches furthest.
+//! with all frames since its snapshot, so the last backup of a server always reaches furthest. An archive keeps the form
+//! of hash that its snapshot has, also after the feature level was raised.
 
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 use command::failure::{Code, Failure, Step as _};
 use jiff::Timestamp;
 use raft_store::backup::Frozen;
-use raft_store::{Revision, StateHash, Store};
+use raft_store::{HashForm, Revision, StateHash, Store};
 
 use crate::files::{Archive, is_url};
 use crate::folder::{self, ArchivePosition, Backup, Lineage, LoadedState, failed};
@@ -22,6 +23,8 @@ use crate::pruning::{self, Retention};
 pub(crate) const RETRY: Duration = Duration::from_secs(5);
 /// With this many bytes of frames for a new backup, the archive waits for the snapshot.
 const WAITING_BYTES_MAX: usize = 64 << 20;
+/// The length of a printed hash in the form [`HashForm::Sha256`].
+const SHA256_DIGITS: usize = 64;
 
 /// Identifies the state after a sequence of frames.
 type StateId = (Revision, StateHash);
@@ -41,6 +44,7 @@ pub(crate) struct Writer {
 struct OpenArchive {
     backup: Backup,
     archive: Archive,
+    form: HashForm,
     end: StateId,
     /// A frame whose upload has failed.
     unsent: Option<(Vec<u8>, StateId)>,
@@ -50,6 +54,7 @@ struct OpenArchive {
 struct PendingBackup {
     snapshot: JoinHandle<Result<Backup, Failure>>,
     frames: Vec<u8>,
+    form: HashForm,
     end: StateId,
 }
 
@@ -85,8 +90,10 @@ impl Writer {
         }
         let present = LoadedState { state: self.store.frozen(), time: Timestamp::now() };
         let mut archived = self.append(&present);
-        let is_due =
-            |open: &OpenArchive| present.time.duration_since(open.backup.time).abs() >= retention.every;
+        let is_due = |open: &OpenArchive| {
+            open.form != present.state.form()
+                || present.time.duration_since(open.backup.time).abs() >= retention.every
+        };
         if let Some(confirmed) = confirmed.filter(|_| self.open.as_ref().is_none_or(is_due)) {
             self.next =
                 Some(PendingBackup::begin(self.store.clone(), self.directory.clone(), retention, confirmed)?);
@@ -97,7 +104,7 @@ impl Writer {
         };
         match self.next.take_if(is_ready).map(PendingBackup::finish) {
             Some(Ok(open)) => {
-                archived = Ok(open.end == end_of(&present.state));
+                archived = Ok(open.end == end_of(&present.state.hashed_in(open.form)));
                 (self.open, self.failed) = (Some(open), None);
             }
             Some(Err(failure)) => self.failed = Some((failure, Instant::now())),
@@ -128,9 +135,11 @@ impl Writer {
         let backup = *History::own(&histories, &member)?.scheduled_by(&member.server).last()?;
         let reach = backup.reach(Moment::Latest).and_then(ArchivePosition::whole).ok()?;
         let revision = Revision(reach.revision);
-        let hash = self.store.frozen().hash_at(revision).filter(|hash| hash.to_string() == reach.hash)?;
+        let state = self.store.frozen();
+        let form = if reach.hash.len() == SHA256_DIGITS { HashForm::Sha256 } else { state.form() };
+        let hash = state.hashed_in(form).hash_at(revision).filter(|hash| hash.to_string() == reach.hash)?;
         let archive = Archive::resume(&backup.archive(), reach.bytes).ok()?;
-        Some(OpenArchive { backup: backup.clone(), archive, end: (revision, hash), unsent: None })
+        Some(OpenArchive { backup: backup.clone(), archive, form, end: (revision, hash), unsent: None })
     }
 }
 
@@ -147,6 +156,7 @@ impl OpenArchive {
     /// Returns false if the history does not lead from the end of the archive to this state.
     fn append(&mut self, present: &LoadedState) -> Result<bool, Failure> {
         self.send()?;
+        let present = &hashed_in(present, self.form);
         if self.end != end_of(&present.state) {
             let Some(frame) = frame(present, self.end) else { return Ok(false) };
             self.unsent = Some((frame, end_of(&present.state)));
@@ -171,14 +181,15 @@ impl PendingBackup {
         retention: Retention,
         seen: LoadedState,
     ) -> Result<Self, Failure> {
-        let end = end_of(&seen.state);
+        let (form, end) = (seen.state.form(), end_of(&seen.state));
         let writing = move || snapshot(&store, &directory, retention, &seen);
         let snapshot =
             std::thread::Builder::new().name("backup".into()).spawn(writing).step("cannot start a backup")?;
-        Ok(Self { snapshot, frames: Vec::new(), end })
+        Ok(Self { snapshot, frames: Vec::new(), form, end })
     }
 
     fn follow(&mut self, present: &LoadedState) {
+        let present = &hashed_in(present, self.form);
         if self.end != end_of(&present.state)
             && let Some(frame) = frame(present, self.end)
         {
@@ -203,7 +214,7 @@ impl PendingBackup {
             bytes = backup.bytes,
             "wrote a backup"
         );
-        Ok(OpenArchive { backup, archive, end: self.end, unsent: None })
+        Ok(OpenArchive { backup, archive, form: self.form, end: self.end, unsent: None })
     }
 }
 
@@ -240,6 +251,10 @@ pub(crate) fn lineage(store: &Store, existing: &[Backup]) -> Result<Lineage, Fai
     };
     let is_alone = store.members().len() == 1;
     history::lineage(existing, &Member::of(store), &|reach| is_alone && is_lost(reach), &Backup::reach)
+}
+
+fn hashed_in(present: &LoadedState, form: HashForm) -> LoadedState {
+    LoadedState { state: present.state.hashed_in(form), time: present.time }
 }
 
 fn end_of(state: &Frozen) -> StateId {
@@ -288,6 +303,33 @@ mod tests {
             confirmed,
             is_last,
         )
+    }
+
+    #[tokio::test]
+    async fn no_revision_is_missing_when_the_form_of_the_hash_changes() {
+        let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
+        let dir = std::env::temp_dir().join(format!("kontiki-writer-forms-{}", std::process::id()));
+        let first = write(&store).await;
+        assert!(step(&mut Writer::new(store.clone(), dir.clone()), true, true).unwrap());
+        write(&store).await;
+        assert_eq!(store.frozen().form(), HashForm::Sha256);
+        store.raise_feature_level().await.unwrap();
+        write(&store).await;
+
+        // Also a writer that starts after the change continues the archive.
+        let mut writer = Writer::new(store.clone(), dir.clone());
+        writer.open = writer.resumed();
+        assert!(step(&mut writer, false, true).unwrap());
+        let last = write(&store).await;
+        let confirmed = LoadedState { state: store.frozen(), time: Timestamp::now() };
+        let never = Retention { every: SignedDuration::MAX, keep: SignedDuration::MAX };
+        assert!(writer.step(never, Some(confirmed), true).unwrap());
+        let [old, new] = &folder::list(&dir).unwrap()[..] else { panic!("no new backup has begun") };
+        for revision in first..=last {
+            assert_eq!(old.load(Moment::Revision(revision)).unwrap().state.view().revision().0, revision);
+        }
+        assert_eq!(new.load(Moment::Latest).unwrap().state.form(), HashForm::Xxh3);
+        std::fs::remove_dir_all(&dir).unwrap();
     }
 
     #[tokio::test]

@@ -14,8 +14,8 @@ use std::path::Path;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use mvcc::{
-    ChangeKind, Command, CommandBody, Operation, ProposalId, Revision, State, StateHash, Term, Transaction,
-    View,
+    ChangeKind, Command, CommandBody, HashForm, Operation, ProposalId, Revision, State, StateHash, Term,
+    Transaction, View,
 };
 use prost::Message as _;
 
@@ -58,6 +58,17 @@ impl Frozen {
     /// The objects.
     pub fn view(&self) -> &View {
         self.0.view()
+    }
+
+    /// The form of the hash at the feature level of this state.
+    pub fn form(&self) -> HashForm {
+        HashForm::at(self.0.feature_level())
+    }
+
+    /// The same state with the hash of an archive from before the feature level was raised. That visits every object.
+    #[must_use]
+    pub fn hashed_in(&self, form: HashForm) -> Self {
+        Self(self.0.clone().hashed_in(form))
     }
 
     fn without_history(&self) -> State {
