@@ -1,6 +1,7 @@
 //! What each node may read. A question reads the pods of its node from the store, and decodes only those whose text has the name in
 //! question. So neither the start of a server nor a change of a pod costs anything here.
 
+use crate::filters::bodies;
 use crate::resources::catalog::Kind;
 use crate::resources::status::ApiError;
 use crate::resources::storage::codec::{Codec, Content};
@@ -57,12 +58,17 @@ impl Pods for StoredPods {
                 .plain(&pod.object)
                 .is_ok_and(|text| finders.iter().any(|one| one.find(&text).is_some()))
         };
-        view.by_attribute_in(&self.kind.stored_as, filter.namespace, NODE_NAME, node).filter(may_pass).any(|pod| {
+        let passes = |pod: &Arc<Entry>| {
             let tree = self.codec.lean_tree(&self.kind, Content::Entry(pod, pod.revision));
             let failed = |error: &ApiError| {
                 tracing::error!(key = %pod.object.key, %error, "cannot read a pod; it grants its node no permissions");
             };
             tree.inspect_err(failed).is_ok_and(|tree| test(&tree))
-        })
+        };
+        let pods =
+            Vec::from_iter(view.by_attribute_in(&self.kind.stored_as, filter.namespace, NODE_NAME, node));
+        // Whoever creates pods can bind any number of them to one node.
+        let bytes = pods.iter().map(|pod| pod.object.bytes.len()).sum();
+        bodies::pass(bytes, || pods.into_iter().filter(may_pass).any(passes))
     }
 }
