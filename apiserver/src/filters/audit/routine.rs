@@ -12,7 +12,7 @@ pub(super) fn is_routine(user: &UserInfo, info: &RequestInfo) -> bool {
     let is_node = || user.groups.iter().any(|group| *group == groups::NODES);
     match (&*info.verb, &*info.group, &*info.resource) {
         _ if !info.subresource.is_empty() => false,
-        ("watch", _, _) => true,
+        ("watch", _, resource) => resource != "secrets",
         ("update", "coordination.k8s.io", "leases") => is_node() || COMPONENTS.contains(&&*user.name),
         ("get", "", "nodes" | "configmaps") => is_node(),
         _ => false,
@@ -32,6 +32,7 @@ mod tests {
             ("update", "example.com", "leases", [false; 3]),
             ("delete", "coordination.k8s.io", "leases", [false; 3]),
             ("watch", "", "pods", [true; 3]),
+            ("watch", "", "secrets", [false; 3]),
             ("get", "", "nodes", [true, false, false]),
             ("get", "", "secrets", [false; 3]),
             ("patch", "", "nodes", [false; 3]),
