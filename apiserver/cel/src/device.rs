@@ -84,6 +84,7 @@ fn by_domain<'a>(driver: &str, named: &'a Tree, read: fn(&'a Tree) -> Option<Val
     Value::Map(Map::Domains(entries(domains.collect())))
 }
 
+#[expect(clippy::mutable_key_type, reason = "a map of JSON only caches its parsed members, and is no key")]
 fn entries<'a>(named: Vec<(&str, Value<'a>)>) -> Arc<BTreeMap<Key<'a>, Value<'a>>> {
     let mut entries = BTreeMap::new();
     for (name, value) in named {

@@ -135,16 +135,16 @@ pub fn snapshot_records(data: &[u8]) {
     let mut restorer = Restorer::new(FEATURE_LEVEL_MAX);
     let mut pieces = pieces(data);
     for piece in pieces.by_ref().take_while(|piece| !piece.is_empty()) {
-        if restorer.entry(&piece).is_err() {
+        if restorer.entry(&Bytes::copy_from_slice(piece)).is_err() {
             return;
         }
     }
     let (mut first, mut last) = (None, 0);
     for piece in pieces {
-        let Ok(change) = store::Change::decode(piece.clone()) else { return };
+        let Ok(change) = store::Change::decode(piece) else { return };
         last = change.revision;
         first = first.or(Some(change.revision));
-        if restorer.change(piece).is_err() {
+        if restorer.change(Bytes::copy_from_slice(piece)).is_err() {
             return;
         }
     }

@@ -31,8 +31,7 @@ const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 /// Parses a request. `path` must be percent-decoded.
 pub fn parse(method: &str, path: &str, query: &Query) -> RequestInfo {
-    let mut info = RequestInfo::default();
-    info.path = path.to_owned();
+    let mut info = RequestInfo::from(Attributes { path: path.to_owned(), ..Attributes::default() });
     let parts = segments(path);
     let rest = match parts.as_slice() {
         ["api", version, rest @ ..] if !rest.is_empty() => {
