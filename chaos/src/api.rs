@@ -34,9 +34,10 @@ impl Api {
         Self { store, power, starts, acknowledged: Arc::default(), bug }
     }
 
-    /// The newest revision, the oldest one that can be read, and the hash of the state.
+    /// The newest revision, the oldest one that can be read, and the hash of the state. The hash has the form that a member
+    /// keeps at every feature level, because raising the level takes no revision.
     pub fn state(&self) -> (u64, u64, String) {
-        let hash = self.store.hash().to_string();
+        let hash = self.store.frozen().hashed_in(raft_store::HashForm::Xxh3).view().hash().to_string();
         (self.store.view().revision().0, self.store.oldest().0, hash[..16].to_owned())
     }
 
