@@ -10,9 +10,10 @@ const COMPONENTS: [&str; 3] = [users::CONTROLLER_MANAGER, users::SCHEDULER, user
 /// Whether a request from the process of the server is such a one. Over the network, the same users may be stolen credentials.
 pub(super) fn is_routine(user: &UserInfo, info: &RequestInfo) -> bool {
     let is_node = || user.groups.iter().any(|group| *group == groups::NODES);
+    let is_component = || user.name.starts_with("system:") || user.name == users::ADMIN;
     match (&*info.verb, &*info.group, &*info.resource) {
         _ if !info.subresource.is_empty() => false,
-        ("watch", _, resource) => resource != "secrets",
+        ("watch", _, resource) => resource != "secrets" && is_component(),
         ("update", "coordination.k8s.io", "leases") => is_node() || COMPONENTS.contains(&&*user.name),
         ("get", "", "nodes" | "configmaps") => is_node(),
         _ => false,

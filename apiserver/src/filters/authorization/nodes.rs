@@ -67,7 +67,7 @@ impl Pods for StoredPods {
         };
         let pods =
             Vec::from_iter(view.by_attribute_in(&self.kind.stored_as, filter.namespace, NODE_NAME, node));
-        // Whoever creates pods can bind any number of them to one node.
+        // A user who creates pods can bind any number of them to one node.
         let bytes = pods.iter().map(|pod| pod.object.bytes.len()).sum();
         bodies::pass(bytes, || pods.into_iter().filter(may_pass).any(passes))
     }
