@@ -32,19 +32,19 @@ pub(super) enum Request {
 /// The name of a row, its request, and the thousands of instructions that it takes in the `release` build for x86-64. A row
 /// may use the objects of earlier ones.
 pub(super) const ROWS: [(&str, Request, u32); 13] = [
-    ("create_configmap", Request::CreateConfigMap, 497),
-    ("get_configmap", Request::GetConfigMap, 83),
-    ("renew_lease", Request::RenewLease, 506),
-    ("create_pod", Request::CreatePod, 1549),
-    ("patch_pod_status", Request::PatchPodStatus, 2067),
-    ("create_deployment", Request::CreateDeployment, 3167),
-    ("renew_lease_protobuf", Request::RenewLeaseProtobuf, 1),
-    ("create_pod_protobuf", Request::CreatePodProtobuf, 1),
-    ("get_pod_protobuf", Request::GetPodProtobuf, 1),
-    ("apply_deployment", Request::ApplyDeployment, 1),
-    ("apply_unchanged", Request::ApplyDeployment, 1),
-    ("create_custom", Request::CreateCustom, 1),
-    ("patch_custom_status", Request::PatchCustomStatus, 1),
+    ("create_configmap", Request::CreateConfigMap, 206),
+    ("get_configmap", Request::GetConfigMap, 58),
+    ("renew_lease", Request::RenewLease, 222),
+    ("create_pod", Request::CreatePod, 469),
+    ("patch_pod_status", Request::PatchPodStatus, 494),
+    ("create_deployment", Request::CreateDeployment, 851),
+    ("renew_lease_protobuf", Request::RenewLeaseProtobuf, 277),
+    ("create_pod_protobuf", Request::CreatePodProtobuf, 616),
+    ("get_pod_protobuf", Request::GetPodProtobuf, 182),
+    ("apply_deployment", Request::ApplyDeployment, 916),
+    ("apply_unchanged", Request::ApplyDeployment, 369),
+    ("create_custom", Request::CreateCustom, 263),
+    ("patch_custom_status", Request::PatchCustomStatus, 290),
 ];
 
 const CUSTOM: &str = "gadgets";
