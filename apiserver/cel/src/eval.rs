@@ -323,7 +323,10 @@ impl<'p, 'a> Machine<'p, 'a> {
         Ok(Value::Map(Map::Shared(Arc::new(created?))))
     }
 
-    #[expect(clippy::mutable_key_type, reason = "a map of JSON only caches its parsed members, and is no key")]
+    #[expect(
+        clippy::mutable_key_type,
+        reason = "a map of JSON only caches its parsed members, and is no key"
+    )]
     fn entries(&mut self, entries: &'p [(Node, Node, bool)]) -> Result<BTreeMap<Key<'a>, Value<'a>>, Error> {
         let mut map = BTreeMap::new();
         for (key, value, optional) in entries {
