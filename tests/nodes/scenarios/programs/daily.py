@@ -36,7 +36,7 @@ ODD_NUMBERS = [2**63 - 1, -(2**63), 2**53 + 1, 0.1, 1e21, 1e-7, 0]
 
 
 def kubectl(*words, **options):
-    return run("kubectl", "-n", "work", *words, **options)
+    return run("kubectl", "-n", "team", *words, **options)
 
 
 def stored(name):
@@ -49,8 +49,8 @@ def create(version, kind, name, **fields):
 
 
 def open_editor(page, resource, name):
-    go(page, f"objects?resource={resource}&namespace=work&name={name}")
-    page.sees(f" work/{name}", "Events")
+    go(page, f"objects?resource={resource}&namespace=team&name={name}")
+    page.sees(f" team/{name}", "Events")
     page.click("link text", "Edit manifest")
     page.sees("Review changes")
 
@@ -77,16 +77,16 @@ def workloads(page, pods):
     kubectl("create", "deployment", "late", "--image=web")
     kubectl("wait", "deployment/late", "--for=jsonpath={.status.replicas}=1", "--timeout=150s")
     go(page, "workloads?filter=late")
-    view(page, "all-workloads", "All namespaces", "work/late")
+    view(page, "all-workloads", "All namespaces", "team/late")
     assert ("This list is incomplete" in page.run("return document.body.innerText")) == (pods >= 500)
-    page.type("#namespace", "work\n")
-    page.sees("Namespace work", "Unschedulable")
+    page.type("#namespace", "team\n")
+    page.sees("Namespace team", "Unschedulable")
     page.click("xpath", "//span[.='Pod ']/following-sibling::a")
     page.sees("no request, no limit", "not measured", "The use of CPU and memory is not known: no container is running")
 
 
 def edit(page):
-    kubectl("label", "namespace", "work", "pod-security.kubernetes.io/warn=baseline")
+    kubectl("label", "namespace", "team", "pod-security.kubernetes.io/warn=baseline")
     open_editor(page, "deployments.apps", "late")
     page.sees("Switch on Edit first")
     assert page.run("return document.querySelector('#review').disabled")
@@ -143,7 +143,7 @@ def edit_odd_values(page):
     values["nested"] = [[["a\nb\n"], {}, []], {"a": {"b": "c\nd"}, "e": None, "k" * 1100: {"f": [True]}}]
     item = {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "odd"}}
     item |= {"note": "old", "free": values}
-    kubectl("create", "--raw=/apis/example.com/v1/namespaces/work/widgets", "-f-", input=json.dumps(item))
+    kubectl("create", "--raw=/apis/example.com/v1/namespaces/team/widgets", "-f-", input=json.dumps(item))
     before = stored("widget/odd")["free"]
     assert before == values
     open_editor(page, "widgets.example.com", "odd")
@@ -183,19 +183,19 @@ def helm(page):
         for version in ("1.0.0", "1.1.0"):
             description = {"apiVersion": "v2", "name": "shop", "version": version, "appVersion": MARKUP}
             (chart / "Chart.yaml").write_text(json.dumps(description))
-            run(program, "-nwork", "upgrade", "--install", name, "./chart", "--set=password=confidential",
+            run(program, "-nteam", "upgrade", "--install", name, "./chart", "--set=password=confidential",
                 env=os.environ | {"HELM_DRIVER": driver})
     for name, content in (("bomb", gzip.compress(b" " * (40 << 20))), ("broken", b"confidential")):
         labels = {"owner": "helm", "name": name, "version": "1", "status": "failed"}
         record = {"release": base64.b64encode(content).decode()}
         create("v1", "ConfigMap", name, metadata={"labels": labels}, data=record)
     go(page, "helm")
-    view(page, "helm", "work/d", "The record is larger than 32 MiB", "The record cannot be decoded")
+    view(page, "helm", "team/d", "The record is larger than 32 MiB", "The record cannot be decoded")
     deployed = [row[:6] for row in page.run(ROWS) if row[2] == "deployed" and row[6].endswith(" ago")]
-    assert deployed == [[f"work/{name}", "2", "deployed", "shop", "1.1.0", MARKUP] for name in "abcd"]
+    assert deployed == [[f"team/{name}", "2", "deployed", "shop", "1.1.0", MARKUP] for name in "abcd"]
     assert "confidential" not in page.run("return document.body.textContent")
-    page.click("link text", "work/b")
-    view(page, "revisions", "Release work/b", "superseded")
+    page.click("link text", "team/b")
+    view(page, "revisions", "Release team/b", "superseded")
     revisions = [row[:4] for row in page.run(ROWS)]
     assert revisions == [["2", "deployed", "shop", "1.1.0"], ["1", "superseded", "shop", "1.0.0"]]
 
@@ -204,14 +204,14 @@ def warnings(page):
     """The page shows the warnings of the dry run while nothing has changed yet."""
 
     def announced(request):
-        path = f"/kontiki/v1/{request}&namespace=work&dryRun=All"
+        path = f"/kontiki/v1/{request}&namespace=team&dryRun=All"
         found = json.loads(kubectl("create", "--raw", path, "-f-", input="{}"))["warnings"]
         assert found, request
         return found
 
     kubectl("create", "job", "once", "--image=web")
     kubectl("delete", "job", "once")
-    go(page, "timeline?namespace=work&resource=jobs.batch&name=once")
+    go(page, "timeline?namespace=team&resource=jobs.batch&name=once")
     page.click("css selector", "#preview")
     view(page, "undelete-warning", "would come back", *announced("undelete?resource=jobs.batch&name=once"))
     assert kubectl("get", "jobs", "-oname") == ""
@@ -220,18 +220,18 @@ def warnings(page):
     create("v1", "ConfigMap", "owned", metadata={"ownerReferences": [owner]}, data={"mode": "first"})
     revision = stored("configmap/owned")["metadata"]["resourceVersion"]
     kubectl("patch", "configmap/owned", "--type=merge", "-p", "data: {mode: second}")
-    go(page, f"timeline?namespace=work&resource=configmaps&name=owned&revert={revision}")
+    go(page, f"timeline?namespace=team&resource=configmaps&name=owned&revert={revision}")
     page.sees("Revert to revision", *announced(f"revert?resource=configmaps&name=owned&to=rev:{revision}"))
     assert stored("configmap/owned")["data"] == {"mode": "second"}
 
 
 def deletion(page):
     kubectl("delete", "deployment", "late", "--cascade=foreground", "--wait=false")
-    go(page, "timeline?namespace=work&resource=deployments.apps&name=late")
+    go(page, "timeline?namespace=team&resource=deployments.apps&name=late")
     page.sees("deletion requested", "kubectl (kubernetes-admin)")
     kubectl("wait", "--for=delete", "deployment/late", "--timeout=150s")
-    go(page, "timeline?namespace=work&all=true")
-    view(page, "deletion", "deleted with deployments.apps work/late", "written by")
+    go(page, "timeline?namespace=team&all=true")
+    view(page, "deletion", "deleted with deployments.apps team/late", "written by")
 
 
 def status(page):
@@ -246,13 +246,13 @@ def status(page):
     page.run(FAKE_STATUS, "", 200)
     view(page, "status-failed", "The health of the cluster is unknown", "The status cannot be loaded")
     assert "healthy" not in page.run("return document.body.innerText")
-    finding = {"health": "unknown", "name": "CheckIncomplete", "severity": "warning", "subject": "pod/work/a"}
+    finding = {"health": "unknown", "name": "CheckIncomplete", "severity": "warning", "subject": "pod/team/a"}
     report = {"health": "unknown", "members": [], "findings": [finding | {"what": MARKUP, "fix": "kubectl get pods"}]}
     page.run(FAKE_STATUS, json.dumps(report), 200)
     go(page, "overview?again")
     view(page, "status-unknown", "health of the cluster is unknown", "CheckIncomplete", "warning", MARKUP)
     page.sees("kubectl get pods")
-    page.click("link text", "pod/work/a")
+    page.click("link text", "pod/team/a")
     page.run("window.fetch = realFetch")
     page.sees("This pod does not exist")
 
@@ -265,14 +265,14 @@ def as_tenant(page):
     run("kubectl", "--kubeconfig=tenant", "config", "set-credentials", "tenant", f"--token={token}")
     run("kubectl", "--kubeconfig=tenant", "config", "set-context", "--current", "--user=tenant")
     page.open(run(os.environ["KONTIKI"], "-q", "ui", "--kubeconfig=tenant"))
-    page.sees("system:serviceaccount:work:tenant", "The health of the cluster is unknown")
+    page.sees("system:serviceaccount:team:tenant", "The health of the cluster is unknown")
     page.click("link text", "Workloads")
     page.sees("No namespace was found in which you may list pods")
-    kubectl("create", "rolebinding", "tenant", "--clusterrole=view", "--serviceaccount=work:tenant")
+    kubectl("create", "rolebinding", "tenant", "--clusterrole=view", "--serviceaccount=team:tenant")
     page.click("link text", "Helm")
-    view(page, "tenant-helm", "work/c", "You may not list Secrets")
+    view(page, "tenant-helm", "team/c", "You may not list Secrets")
     page.click("link text", "Workloads")
-    view(page, "tenant", "Namespace work", "Deployment own")
+    view(page, "tenant", "Namespace team", "Deployment own")
     assert "shop" not in page.run("return document.querySelector('main').textContent")
     switch_edit(page)
     open_editor(page, "configmaps", "owned")
@@ -284,7 +284,7 @@ def as_tenant(page):
 
 def work(page, pods):
     """Begins as the administrator with Edit off, and ends as another user."""
-    run("kubectl", "create", "namespace", "work")
+    run("kubectl", "create", "namespace", "team")
     workloads(page, pods)
     edit(page)
     edit_odd_values(page)
