@@ -81,5 +81,5 @@ shows '*word: dzE=*' "$KONTIKI" get secret/s1 --at "$moment" -o yaml
 kill $provider
 cluster kill server-0
 cp server-0/server/encryption.key wrapped
-shows '*cannot use the KMS provider*' ends 9 "$KONTIKI" server --no-agent --data-dir server-0
+shows '*cannot use the KMS provider*' ends 9 outside "$KONTIKI" server --no-agent --data-dir server-0
 cmp wrapped server-0/server/encryption.key

@@ -12,8 +12,11 @@ trap finish EXIT
 finish() {
     local code=$?
     jobs -p | xargs -r kill || true
-    [ "$code" = 0 ] || { echo "== state of the cluster"; kubectl get pods -A -o wide; kubectl events | tail -n 30; tail -n 20 ./*/kontiki.log; } >&2
+    [ "$code" = 0 ] || { echo "== state of the cluster"; kubectl get pods -A -o wide; kubectl events | tail -n 30; tail -n 20 ./*/kontiki.log; last_words; } >&2
 }
+
+# last_words: prints what `ends` has last withheld, and the space on the disk, on which the health of a cluster depends.
+last_words() { [ ! -e "$FOLDER/unexpected" ] || cat "$FOLDER/unexpected"; df -h "$FOLDER"; }
 
 # cluster WORD…: runs `kontiki local` for this cluster.
 cluster() { "$KONTIKI" local "$@" --name "${FOLDER##*/}" >/dev/null; }
@@ -39,7 +42,13 @@ configure() {
 crash() { cluster kill "$1" && cluster restart "$1"; }
 
 # ends CODE COMMAND…: prints the output of a command if it has this exit code.
-ends() { local output code=0; output=$("${@:2}" 2>&1) || code=$?; if [ "$code" = "$1" ]; then echo "$output"; else echo "exit code $code"; fi; }
+ends() {
+    local output code=0
+    output=$("${@:2}" 2>&1) || code=$?
+    [ "$code" != "$1" ] || { echo "$output"; return; }
+    printf '== last unexpected exit code: %s\n%s\n' "${*:2}" "$output" >"$FOLDER/unexpected" || true
+    echo "exit code $code"
+}
 
 # admin_on HOST WORD…: runs a command of kontiki for the server of a host. `admin` does so on the first host.
 admin_on() { on "$1" "$KONTIKI" "${@:2}" --data-dir "$FOLDER/$1"; }
