@@ -74,6 +74,7 @@ async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
         address: own.into(),
         transport: Arc::new(Grpc::new(client)),
         begin,
+        is_witness: false,
     };
     let store =
         Store::open(Options { member, peering: Some(peering), ..Options::in_dir(dir) }, Seams::system())

@@ -49,7 +49,7 @@ pub(crate) async fn answer(past: Arc<Past>, request: &HistoryRequest) -> Result<
 /// Returns whether every other member has given what it has.
 async fn ask_all(past: &Arc<Past>, replica: &Replica) -> bool {
     let (before, mut is_done) = (past.oldest().revision, true);
-    for other in replica.others() {
+    for other in replica.other_servers() {
         if let Err(error) = copy_from(past, &other).await {
             tracing::debug!(%error, "failed to copy the history of another server, retrying");
             is_done = false;

@@ -19,6 +19,12 @@ pub enum OpenError {
         /// The damage that was found.
         what: String,
     },
+    /// The data is that of a witness and was opened as a server, or the reverse. The data is not damaged.
+    #[error("{what}")]
+    Role {
+        /// The contradiction.
+        what: String,
+    },
     /// The replication engine did not start.
     #[error("replication did not start: {reason}")]
     Replication {

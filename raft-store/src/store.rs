@@ -1,6 +1,7 @@
 //! The public interface of the store.
 
 mod epochs;
+mod members;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,9 +30,7 @@ use crate::past::{self, Past};
 use crate::proposal::{patience, proposal_id};
 use crate::replica::backup::Frozen;
 use crate::replica::transport::{PeerReply, PeerRequest, Peering, Refused, SnapshotReceiver};
-use crate::replica::{
-    AnnounceOutcome, Medium, MemberInfo, MemberLevel, MembershipError, Opener, RaiseError, Replica,
-};
+use crate::replica::{Medium, MemberInfo, MemberLevel, Opener, RaiseError, Replica};
 use crate::seams::Seams;
 use crate::space::{Shortage, Space};
 use crate::thread::StoreThread;
@@ -171,6 +170,9 @@ impl Store {
             let membership = Arc::new(watch::Sender::new(replica.members()));
             let supervised = replica.clone().supervise(leadership.clone(), membership.clone());
             guarded("the supervisor", supervised.boxed());
+            if replica.is_witness() {
+                guarded("the handover", replica.clone().keep_handing_over(leadership.subscribe()).boxed());
+            }
             let maintenance =
                 Maintenance { replica: replica.clone(), shared: shared.clone(), space: space.clone() };
             guarded("housekeeping", maintenance.run(seams.clone(), options.limits).boxed());
@@ -178,9 +180,10 @@ impl Store {
                 let watching = watch_space(space.clone(), replica.clone(), shared.clone());
                 guarded("the check of free space", watching.boxed());
             }
-            let dir = options.data_dir.filter(|_| space.is_some()).map(|dir| dir.join(past::FOLDER));
+            let has_history = space.is_some() && !replica.is_witness();
+            let dir = options.data_dir.filter(|_| has_history).map(|dir| dir.join(past::FOLDER));
             let past = Arc::new(Past::open(dir, shared.clone(), seams.clock.clone()));
-            if space.is_some() {
+            if has_history {
                 guarded("the history on disk", past.clone().keep().boxed());
                 guarded(
                     "the copy of the history",
@@ -397,88 +400,6 @@ impl Store {
     /// The file for it cannot be created.
     pub fn receive_snapshot(&self) -> io::Result<SnapshotReceiver> {
         Ok(SnapshotReceiver(self.inner.replica.incoming()?))
-    }
-
-    /// Whether no membership change is in progress, as far as this member knows.
-    pub fn members_are_settled(&self) -> bool {
-        self.inner.replica.is_settled()
-    }
-
-    /// Writes only the first of the two entries of a change of voters.
-    #[cfg(test)]
-    pub(crate) async fn half_change(&self, voters: Vec<std::collections::BTreeSet<u64>>) {
-        self.inner.replica.half_change(voters).await;
-    }
-
-    /// The members of the cluster, as far as this member knows.
-    pub fn members(&self) -> Vec<MemberInfo> {
-        self.inner.replica.members()
-    }
-
-    /// This member and its address, whether it has been admitted or not; `None` without peers.
-    pub fn own_member(&self) -> Option<MemberInfo> {
-        self.inner.replica.own_member()
-    }
-
-    /// Makes one attempt to bring the address of this member into the membership, if that has another one. `elsewhere` has
-    /// further addresses at which the other members may answer.
-    pub fn announce(&self, elsewhere: Vec<proto::store::Member>) -> BoxFuture<'_, AnnounceOutcome> {
-        Box::pin(self.inner.replica.announce(elsewhere))
-    }
-
-    /// The identity with which the members accept each other; `None` without peers.
-    pub fn identity(&self) -> Option<&str> {
-        self.inner.identity.as_deref()
-    }
-
-    /// Subscribes to [`Store::members`].
-    pub fn membership(&self) -> watch::Receiver<Vec<MemberInfo>> {
-        self.inner.membership.subscribe()
-    }
-
-    /// The leader, as far as this member knows.
-    pub fn leader(&self) -> Option<MemberId> {
-        self.inner.replica.leader_id()
-    }
-
-    /// Whether this member has had contact with the leader within that time; for the leader, with a quorum. Always true
-    /// for a sole voter.
-    pub fn in_contact(&self, within: Duration) -> bool {
-        self.inner.replica.in_contact(within)
-    }
-
-    /// Admits a member: it becomes a learner, and a voter once it has caught up with the log. Only the leader can do
-    /// this.
-    ///
-    /// # Errors
-    /// This member is not the leader, the new member does not catch up, or the outcome is unknown.
-    pub async fn admit(&self, id: MemberId, address: impl Into<String>) -> Result<(), MembershipError> {
-        self.inner.replica.admit(id, address.into()).await
-    }
-
-    /// The other members, each with the time since it last answered; `None` if it never has. Empty if this member is
-    /// not the leader.
-    pub fn answered(&self) -> Vec<(MemberId, Option<Duration>)> {
-        self.inner.replica.answered()
-    }
-
-    /// Removes a member from the cluster. Any member may be asked, including the one to be removed.
-    ///
-    /// # Errors
-    /// There is no leader, the member is the last voter, the remaining voters would be no quorum, or the outcome is
-    /// unknown.
-    pub fn remove(&self, id: MemberId) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(async move { self.inner.replica.remove(id).await })
-    }
-
-    /// Asks the other members whether this one was removed from the cluster. Members that do not answer are ignored.
-    pub async fn is_removed(&self) -> bool {
-        self.inner.replica.is_removed().await
-    }
-
-    /// Transfers leadership to another voter. Returns whether another member leads now.
-    pub fn hand_over(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async move { self.inner.replica.hand_over().await })
     }
 
     /// Reports that the disk of this member is full. Reads, deletions and a limited number of small writes still

@@ -167,6 +167,10 @@ pub struct SummaryRequest {
     /// Whether the sender only measures the round trip, and wants no summary.
     #[prost(bool, tag = "2")]
     pub is_probe: bool,
+    /// A JSON document for a witness, whose answer replaces the summary. It renews the
+    /// certificates of the witness.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub message: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SummaryReply {
@@ -241,6 +245,9 @@ pub struct ReadIndexReply {
     /// The leader, if the request has an address and the leader is known.
     #[prost(message, optional, tag = "10")]
     pub leader: ::core::option::Option<super::super::store::v1::Member>,
+    /// Whether the member was started as a witness.
+    #[prost(bool, tag = "11")]
+    pub is_witness: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProposeRequest {
@@ -297,6 +304,9 @@ pub struct AdmitRequest {
     pub envelope: ::core::option::Option<Envelope>,
     #[prost(message, optional, tag = "2")]
     pub member: ::core::option::Option<super::super::store::v1::Member>,
+    /// Replaces `member` for a witness, so that older versions refuse the request.
+    #[prost(message, optional, tag = "3")]
+    pub witness: ::core::option::Option<super::super::store::v1::Member>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdmitReply {

@@ -356,6 +356,9 @@ pub struct Member {
     /// host:port at which the other members reach this one.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
+    /// From level 4 on: the member votes and keeps the log, but serves no clients.
+    #[prost(bool, tag = "5")]
+    pub is_witness: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoterSet {

@@ -27,16 +27,23 @@ pub enum Feature {
     /// The state hash in the form [`crate::HashForm::Xxh3`], and snapshots that have this hash and store similar objects as edits.
     /// Earlier versions could neither compare the hash nor read the snapshots and backups.
     CompactState,
+    /// Members that are witnesses. An earlier version would drop the mark from the membership, and take them for servers.
+    Witnesses,
+    /// Pushed images, and the settings `share-images` and `pushed-images-size`. An earlier server would not protect their records,
+    /// and would send its nodes to a registry for them.
+    Images,
 }
 
 impl Feature {
     /// Every feature.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 7] = [
         Self::LeveledSnapshots,
         Self::AccessSettings,
         Self::IngressAnnotations,
         Self::VolumeCopies,
         Self::CompactState,
+        Self::Witnesses,
+        Self::Images,
     ];
 
     /// The lowest level at which the feature may be used.
@@ -45,7 +52,7 @@ impl Feature {
             Self::LeveledSnapshots => 1,
             Self::AccessSettings => 2,
             Self::IngressAnnotations => 3,
-            Self::VolumeCopies | Self::CompactState => 4,
+            Self::VolumeCopies | Self::CompactState | Self::Witnesses | Self::Images => 4,
         }
     }
 }

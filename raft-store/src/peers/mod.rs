@@ -11,6 +11,7 @@ pub mod grpc;
 pub use proto::peer as message;
 pub use proto::store::Member;
 
+pub use crate::replica::admission;
 pub use crate::replica::transport::{
     Begin, PeerReply, PeerRequest, Peering, Refused, SnapshotBody, SnapshotDestination, SnapshotReceiver,
     Transport, TransportError,

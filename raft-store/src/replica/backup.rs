@@ -167,6 +167,13 @@ impl Frozen {
     }
 }
 
+impl StoppedMember {
+    /// The state after the last entry of the log, from which a cluster can be created in another directory.
+    pub fn frozen(&self) -> Frozen {
+        Frozen(self.state().clone())
+    }
+}
+
 impl Frame {
     /// The bytes to append to an archive.
     pub fn encode(&self) -> Vec<u8> {

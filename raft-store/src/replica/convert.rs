@@ -66,8 +66,11 @@ pub(super) fn read_vote(vote: wire::Vote) -> Vote {
 
 pub(super) fn membership(membership: &Membership) -> wire::Membership {
     let voters = membership.get_joint_config().iter();
-    let members =
-        membership.nodes().map(|(id, peer)| wire::Member { id: *id, address: peer.address.clone() });
+    let members = membership.nodes().map(|(id, peer)| wire::Member {
+        id: *id,
+        address: peer.address.clone(),
+        is_witness: peer.is_witness,
+    });
     wire::Membership {
         position: None,
         voters: voters.map(|ids| wire::VoterSet { ids: ids.iter().copied().collect() }).collect(),
@@ -77,7 +80,10 @@ pub(super) fn membership(membership: &Membership) -> wire::Membership {
 
 pub(super) fn read_membership(message: wire::Membership) -> io::Result<Membership> {
     let voters = message.voters.into_iter().map(|set| set.ids.into_iter().collect::<BTreeSet<u64>>());
-    let members = message.members.into_iter().map(|member| (member.id, Peer { address: member.address }));
+    let members = message
+        .members
+        .into_iter()
+        .map(|wire::Member { id, address, is_witness }| (id, Peer { address, is_witness }));
     let members: std::collections::BTreeMap<u64, Peer> = members.collect();
     Membership::new(voters.collect(), members)
         .map_err(|_| damaged("a membership has voters that are no members"))

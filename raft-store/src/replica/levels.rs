@@ -14,7 +14,8 @@ use proto::peer as wire;
 use super::member::Member;
 use super::membership::{MemberInfo, MembershipError, infos};
 use super::moving::read_index;
-use super::types::membership_index;
+use super::types::{Peer, membership_index};
+use super::witness::role;
 use crate::error::{ProposeError, ReadError};
 use crate::member_id::MemberId;
 
@@ -135,6 +136,7 @@ impl Member {
                 last_index: self.last_index(),
                 time_ms: self.time_ms(),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
+                is_witness: self.peers().is_witness(),
                 ..wire::ReadIndexReply::default()
             });
         }
@@ -157,22 +159,25 @@ impl Member {
         if is_member { 0 } else { membership_index(committed) }
     }
 
-    /// Checks that a newcomer supports the cluster's feature level. At level 0 every version does.
-    pub(super) async fn check_newcomer(&self, id: MemberId, address: &str) -> Result<(), MembershipError> {
-        let used = self.feature_level();
+    /// Checks that a newcomer supports the cluster's feature level, and runs in its role. At level 0 every version does.
+    pub(super) async fn check_newcomer(&self, id: MemberId, peer: &Peer) -> Result<(), MembershipError> {
+        let (used, address, wanted) = (self.feature_level(), &peer.address, role(peer.is_witness));
         if used == 0 {
             return Ok(());
         }
-        match self.ask(id, address).await.map(|reply| reply.feature_level) {
-            Ok(supported) if supported >= used => Ok(()),
-            Ok(supported) => Err(MembershipError::Refused {
+        match self.ask(id, address).await.map(|reply| (reply.feature_level, role(reply.is_witness))) {
+            Ok((supported, found)) if supported >= used && found == wanted => Ok(()),
+            Ok((supported, found)) if supported >= used => Err(MembershipError::Refused {
+                reason: format!("the process at {address} runs as a {found}, and cannot join as a {wanted}"),
+            }),
+            Ok((supported, _)) => Err(MembershipError::Refused {
                 reason: format!(
-                    "the cluster uses feature level {used}, and the new server supports levels up to {supported}; \
+                    "the cluster uses feature level {used}, and the new {wanted} supports levels up to {supported}; \
                      install the version that the other servers run"
                 ),
             }),
             Err(reason) => Err(MembershipError::Unknown {
-                reason: format!("cannot reach the new server at {address}: {reason}"),
+                reason: format!("cannot reach the new {wanted} at {address}: {reason}"),
             }),
         }
     }

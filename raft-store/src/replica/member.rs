@@ -27,6 +27,7 @@ use super::runtime::Runtime;
 use super::soundness::Soundness;
 use super::transport::{Begin, PeerReply, PeerRequest};
 use super::types::{LogId, Peer, Proposal, TypeConfig};
+use super::witness::role;
 use super::{Applier, LogStore, Peers, Snapshots};
 use crate::alarm::Alarm;
 use crate::error::{OpenError, ProposeError, ReadError};
@@ -43,6 +44,10 @@ use proto::peer as wire;
 const HEARTBEAT_MS: u64 = 100;
 const ELECTION_MIN_MS: u64 = 300;
 const ELECTION_MAX_MS: u64 = 600;
+
+/// A witness always waits as long as the slowest server, so that a server with the same log nearly always wins. A longer timeout
+/// would also lengthen the lease during which the witness refuses its vote.
+const WITNESS_ELECTION_MIN_MS: u64 = ELECTION_MAX_MS - 1;
 
 /// Interval at which a leader records its contact with a quorum.
 const KEEP_CONTACT_EVERY: Duration = Duration::from_millis(500);
@@ -111,7 +116,10 @@ impl Member {
         context: EngineContext,
         seed: u64,
     ) -> Result<Self, OpenError> {
-        let Medium { backend, snapshots } = medium;
+        let (Medium { backend, snapshots }, is_witness) = (medium, peers.is_witness());
+        if is_witness && peers.begin() == Begin::NewCluster {
+            return Err(OpenError::Role { what: "a witness cannot found a cluster".into() });
+        }
         if let Err(error) = snapshots.current()
             && error.kind() == io::ErrorKind::Unsupported
         {
@@ -126,24 +134,31 @@ impl Member {
             // first. Otherwise a power loss would remove them.
             applier.save().await.map_err(OpenError::from)?;
         }
-        let config = Arc::new(config().validate().expect("the constants are consistent"));
+        let config = Arc::new(config(is_witness).validate().expect("the constants are consistent"));
         let starting = Raft::new(id.0, config, peers.clone(), log.clone(), applier);
         let raft = DeterministicRng::<Runtime>::scope(seed, starting).await.map_err(refused)?;
         if peers.begin() == Begin::NewCluster && !raft.is_initialized().await.map_err(refused)? {
             let address = peers.own_address().map(|address| address.to_string()).unwrap_or_default();
-            raft.initialize(BTreeMap::from([(id.0, Peer { address })])).await.map_err(refused)?;
+            raft.initialize(BTreeMap::from([(id.0, Peer { address, is_witness })])).await.map_err(refused)?;
         }
         // Read from the engine itself, because its metrics may not contain a membership that was just initialized.
-        let asking = raft.with_raft_state(|state| {
+        let asking = raft.with_raft_state(move |state| {
             let members = state.membership_state.effective();
-            (members.voter_ids().collect(), members.nodes().count())
+            let listed = members.membership().get_node(&id.0).map(|peer| peer.is_witness);
+            (members.voter_ids().collect(), members.nodes().count(), listed)
         });
-        let (voters, members): (Vec<u64>, usize) = asking.await.map_err(refused)?;
+        let (voters, members, listed): (Vec<u64>, usize, Option<bool>) = asking.await.map_err(refused)?;
         let is_sole = AtomicBool::new(voters == [id.0]);
         log.set_alone(voters == [id.0] && members == 1);
         let (heard, metrics) = (Mutex::default(), raft.metrics());
         let member = Self { raft, metrics, log, snapshots, id, peers, is_sole, heard, context };
-        match member.recover(members > 1).await {
+        let recovered = match listed.filter(|listed| *listed != is_witness) {
+            Some(listed) => Err(OpenError::Role {
+                what: format!("the data is that of a {}, and not of a {}", role(listed), role(is_witness)),
+            }),
+            None => member.recover(members > 1).await,
+        };
+        match recovered {
             Ok(()) => Ok(member),
             Err(error) => {
                 member.stop().await;
@@ -516,11 +531,11 @@ async fn open_log(
     })
 }
 
-fn config() -> Config {
+fn config(is_witness: bool) -> Config {
     Config {
         cluster_name: "kontiki".into(),
         heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: ELECTION_MIN_MS,
+        election_timeout_min: if is_witness { WITNESS_ELECTION_MIN_MS } else { ELECTION_MIN_MS },
         election_timeout_max: ELECTION_MAX_MS,
         enable_pre_vote: Some(true),
         // Each start begins a new term, so that a write that is fenced by the previous term is refused.

@@ -2,14 +2,17 @@
 //!
 //! Upstream: `go.etcd.io/etcd/server/v3/etcdserver/api/membership`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
+use mvcc::Feature;
 #[cfg(test)]
 use openraft::EntryPayload;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::rt::{Instant as _, WatchReceiver as _};
+use openraft::{ChangeMembers, Precondition, ServerState};
 use proto::peer as wire;
 use proto::store as stored;
 use tokio::time::Instant;
@@ -19,6 +22,7 @@ use super::transport::Refused;
 #[cfg(test)]
 use super::types::Membership;
 use super::types::{LogId, Peer, StoredMembership};
+use super::witness::{self, role};
 use crate::member_id::MemberId;
 
 /// Number of entries that a learner may be behind when it becomes a voter. One round of replication sends the rest.
@@ -45,6 +49,8 @@ pub struct MemberInfo {
     pub address: String,
     /// Whether the member votes. A learner only receives the log.
     pub is_voter: bool,
+    /// Whether the member is a witness, which serves no clients and has none of the keys of a server.
+    pub is_witness: bool,
 }
 
 /// The reason why the membership was not changed.
@@ -106,6 +112,11 @@ impl Member {
         infos(&self.metrics().borrow_watched().membership_config)
     }
 
+    /// The newest membership in the log.
+    pub(super) fn membership(&self) -> Arc<StoredMembership> {
+        self.metrics().borrow_watched().membership_config.clone()
+    }
+
     /// The log position of the newest membership. It changes with every change of the membership.
     pub(super) fn membership_position(&self) -> Option<LogId> {
         *self.metrics().borrow_watched().membership_config.log_id()
@@ -155,31 +166,65 @@ impl Member {
     }
 
     /// Makes a new member a learner, waits until it has caught up, and makes it a voter. Does nothing if it is one.
-    pub(super) async fn admit(&self, id: MemberId, address: &str) -> Result<(), MembershipError> {
+    pub(super) async fn admit(&self, id: MemberId, peer: Peer) -> Result<(), MembershipError> {
         self.settle().await?;
         let members = self.members();
-        let other = members.iter().find(|member| (member.id == id) != (member.address == address));
+        let other = members.iter().find(|member| (member.id == id) != (member.address == peer.address));
         if let Some(other) = other {
             return Err(MembershipError::Taken { member: other.id, address: other.address.clone() });
         }
-        if members.iter().any(|member| member.id == id && member.is_voter) {
+        let known = members.iter().find(|member| member.id == id);
+        if let Some(known) = known.filter(|known| known.is_witness != peer.is_witness) {
+            let (is, wanted) = (role(known.is_witness), role(peer.is_witness));
+            let reason = format!(
+                "member {id} is a {is}; to make it a {wanted}, remove it and let it join without data"
+            );
+            return Err(MembershipError::Refused { reason });
+        }
+        if known.is_some_and(|known| known.is_voter) {
             return Ok(());
+        }
+        if peer.is_witness && known.is_none() {
+            self.check_new_witness().await?;
         }
         self.give_up_soleness();
         self.tell_own_address(&members).await?;
-        if !members.iter().any(|member| member.id == id) {
-            self.check_newcomer(id, address).await?;
-            let peer = Peer { address: address.to_owned() };
-            self.change(ChangeMembers::AddNodes([(id.0, peer)].into()), true).await?;
+        if known.is_none() {
+            self.check_newcomer(id, &peer).await?;
+            self.change(ChangeMembers::AddNodes([(id.0, peer.clone())].into()), true).await?;
         }
+        let promoted = self.promote(id, &peer).await;
+        if matches!(promoted, Err(MembershipError::Refused { .. })) {
+            self.change(ChangeMembers::RemoveNodes([id.0].into()), false).await?;
+        }
+        promoted
+    }
+
+    /// Checks that the cluster can take one more witness.
+    async fn check_new_witness(&self) -> Result<(), MembershipError> {
+        let needed = Feature::Witnesses.level();
+        if self.feature_level() < needed {
+            // A new leader may not have applied the entry that raised the level.
+            let confirmed = self.confirm(Instant::now() + CHANGE_MAX).await;
+            confirmed.map_err(|error| MembershipError::Unknown { reason: error.to_string() })?;
+        }
+        let used = self.feature_level();
+        if used < needed {
+            return Err(MembershipError::Refused {
+                reason: format!(
+                    "a witness needs feature level {needed}, and the cluster uses level {used}; upgrade all servers, \
+                     and run `kontiki upgrade commit`"
+                ),
+            });
+        }
+        witness::check_room(self.membership().membership()).map_err(refusal)
+    }
+
+    /// Makes a learner a voter once it has caught up.
+    async fn promote(&self, id: MemberId, peer: &Peer) -> Result<(), MembershipError> {
         // The feature level may have been raised just before the newcomer became a member. From now on it is raised
         // only to a level that the newcomer supports.
-        if let Err(error) = self.check_newcomer(id, address).await {
-            if matches!(error, MembershipError::Refused { .. }) {
-                self.change(ChangeMembers::RemoveNodes([id.0].into()), false).await?;
-            }
-            return Err(error);
-        }
+        self.check_newcomer(id, peer).await?;
         self.caught_up(id).await?;
         self.change(ChangeMembers::AddVoterIds([id.0].into()), true).await
     }
@@ -191,7 +236,7 @@ impl Member {
         if members.iter().any(|member| member.id == self.id() && *member.address == *address) {
             return Ok(());
         }
-        let peer = Peer { address: address.to_string() };
+        let peer = Peer { address: address.to_string(), is_witness: self.peers().is_witness() };
         self.change(ChangeMembers::SetNodes([(self.id().0, peer)].into()), true).await
     }
 
@@ -206,6 +251,7 @@ impl Member {
             if members.iter().filter(|member| member.is_voter).count() == 1 {
                 return Err(MembershipError::Last { member: id });
             }
+            witness::check_removal(self.membership().membership(), id.0).map_err(refusal)?;
             self.stays_able(id, &members).await?;
             self.change(ChangeMembers::RemoveVoters([id.0].into()), false).await
         } else {
@@ -251,6 +297,9 @@ impl Member {
     pub(super) async fn answer_removal(&self, request: wire::RemoveRequest) -> wire::RemoveReply {
         use wire::remove_reply::Reply;
         if request.id == self.id().0 {
+            if let Err(reason) = witness::check_removal(self.membership().membership(), request.id) {
+                return wire::RemoveReply { reply: Some(Reply::Refused(reason)) };
+            }
             // The next leader removes this one.
             self.hand_over(HANDOVER_MAX).await;
             return wire::RemoveReply { reply: Some(Reply::NotLeader(true)) };
@@ -269,8 +318,13 @@ impl Member {
         let before = self.membership_position();
         let changing = async {
             loop {
-                match self.raft().change_membership(change.clone(), retain).await {
+                let now = self.membership();
+                witness::check_change(now.membership(), &change).map_err(refusal)?;
+                // Two changes may each be allowed, but not both.
+                let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *now.log_id() };
+                match self.raft().change_membership_if(change.clone(), retain, [unchanged]).await {
                     Ok(_) => return Ok(()),
+                    Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => {}
                     // This member was just elected and no quorum has answered yet. Nothing was appended.
                     Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))
                         if forward.leader_id.is_none() && self.leads().is_some() => {}
@@ -331,18 +385,11 @@ impl Member {
         }
     }
 
-    /// Transfers leadership to the voter whose log is most complete, and waits until another member leads.
+    /// Transfers leadership to the voting server whose log is most complete, and waits until another member leads.
     pub(super) async fn hand_over(&self, within: Duration) -> bool {
         let Some(term) = self.leads() else { return true };
         let mut metrics = self.metrics();
-        let heir = {
-            let now = metrics.borrow_watched();
-            let voters: BTreeSet<u64> = now.membership_config.membership().voter_ids().collect();
-            let others = now.replication.iter().flat_map(|all| all.iter());
-            let others = others.filter(|(id, _)| **id != self.id().0 && voters.contains(id));
-            others.max_by_key(|(id, matched)| (**matched, std::cmp::Reverse(**id))).map(|(id, _)| *id)
-        };
-        let Some(heir) = heir else { return false };
+        let Some(heir) = self.heir() else { return false };
         self.keep_contact();
         if self.raft().trigger().transfer_leader(heir).await.is_err() {
             return false;
@@ -362,19 +409,70 @@ impl Member {
         }
     }
 
-    /// Handles the request of a new server to be admitted.
+    /// Waits until a voting server has an entry of this leader's term, and so everything that the leader has taken over. Returns
+    /// false if this member stops leading before that.
+    pub(super) async fn server_caught_up(&self) -> bool {
+        let mut metrics = self.metrics();
+        loop {
+            {
+                let now = metrics.borrow_watched();
+                if now.running_state.is_err() || now.state != ServerState::Leader {
+                    return false;
+                }
+                let membership = now.membership_config.membership();
+                let is_current = |matched: &LogId| matched.committed_leader_id().term == now.current_term;
+                let has_all = |id: u64| {
+                    let matched = now.replication.as_ref().and_then(|all| all.get(&id));
+                    matched.and_then(Option::as_ref).is_some_and(is_current)
+                };
+                if membership.voter_ids().any(|id| !witness::is_witness(membership, id) && has_all(id)) {
+                    return true;
+                }
+            }
+            if metrics.changed().await.is_err() {
+                return false;
+            }
+        }
+    }
+
+    fn heir(&self) -> Option<u64> {
+        let (members, answered) = (self.members(), self.answered());
+        // A witness keeps up the quorum while all other servers are down. A transfer to one of them would only interrupt writes.
+        let has_witness = members.iter().any(|member| member.is_witness && member.is_voter);
+        let is_live = |id| {
+            answered.iter().any(|(other, since)| *other == id && since.is_some_and(|since| since < LIVE_MAX))
+        };
+        let may_lead = |member: &&MemberInfo| {
+            member.id != self.id()
+                && member.is_voter
+                && !member.is_witness
+                && (!has_witness || is_live(member.id))
+        };
+        let metrics = self.metrics();
+        let now = metrics.borrow_watched();
+        let matched =
+            |member: &MemberInfo| Some((*now.replication.as_ref()?.get(&member.id.0)?, Reverse(member.id.0)));
+        members.iter().filter(may_lead).filter_map(matched).max().map(|(_, Reverse(id))| id)
+    }
+
+    /// Handles the request of a new server or witness to be admitted.
     pub(super) async fn answer_admission(
         &self,
         request: wire::AdmitRequest,
     ) -> Result<wire::AdmitReply, Refused> {
-        let newcomer =
-            request.member.ok_or_else(|| Refused::Malformed { what: "`member` is missing".into() })?;
-        match self.admit(MemberId(newcomer.id), &newcomer.address).await {
+        let (is_witness, newcomer) = (request.witness.is_some(), request.witness.or(request.member));
+        let stored::Member { id, address, .. } =
+            newcomer.ok_or_else(|| Refused::Malformed { what: "`member` is missing".into() })?;
+        match self.admit(MemberId(id), Peer { address, is_witness }).await {
             Ok(()) => Ok(wire::AdmitReply { admitted: true, ..wire::AdmitReply::default() }),
             Err(MembershipError::NotLeader { leader }) => {
                 let members = self.members();
                 let leader = members.into_iter().find(|member| Some(member.id) == leader);
-                let leader = leader.map(|member| stored::Member { id: member.id.0, address: member.address });
+                let leader = leader.map(|MemberInfo { id, address, is_witness, .. }| stored::Member {
+                    id: id.0,
+                    address,
+                    is_witness,
+                });
                 Ok(wire::AdmitReply { leader, ..wire::AdmitReply::default() })
             }
             Err(
@@ -390,6 +488,10 @@ impl Member {
     }
 }
 
+fn refusal(reason: String) -> MembershipError {
+    MembershipError::Refused { reason }
+}
+
 /// The members of a membership.
 pub(super) fn infos(membership: &StoredMembership) -> Vec<MemberInfo> {
     let membership = membership.membership();
@@ -398,6 +500,7 @@ pub(super) fn infos(membership: &StoredMembership) -> Vec<MemberInfo> {
         id: MemberId(*id),
         address: peer.address.clone(),
         is_voter: voters.contains(id),
+        is_witness: peer.is_witness,
     };
     membership.nodes().map(info).collect()
 }

@@ -33,6 +33,7 @@ mod tests;
 pub(crate) mod transport;
 mod types;
 pub mod untrusted;
+mod witness;
 
 use applier::Applier;
 pub use levels::{MemberLevel, RaiseError};
@@ -48,3 +49,4 @@ pub use recovery::{Position, StoppedMember};
 use snapshot::Snapshots;
 pub(crate) use snapshot::{CHECKSUM, HEAD, check_head};
 pub(crate) use supervisor::{Opener, Replica};
+pub use witness::admission;

@@ -93,7 +93,9 @@ impl Member {
         }
         reply.sender_refused = self.follow_address(MemberId(from), address).await.err().unwrap_or_default();
         reply.sender_address = self.used(from).unwrap_or_default();
-        reply.leader = self.leader_id().and_then(|id| Some(stored::Member { id, address: self.used(id)? }));
+        reply.leader = self.leader_id().and_then(|id| {
+            Some(stored::Member { id, address: self.used(id)?, is_witness: self.is_listed_as_witness(id) })
+        });
         reply
     }
 
@@ -146,7 +148,8 @@ impl Member {
         if self.listed(member.0).is_none_or(|listed| listed == address) {
             return Ok(());
         }
-        let change = ChangeMembers::SetNodes([(member.0, Peer { address: address.to_owned() })].into());
+        let peer = Peer { address: address.to_owned(), is_witness: self.is_listed_as_witness(member.0) };
+        let change = ChangeMembers::SetNodes([(member.0, peer)].into());
         let changing = self.raft().change_membership_if(change, true, [unchanged]);
         match tokio::time::timeout(CHANGE_MAX, changing).await {
             Ok(changed) => changed.map(drop).map_err(|error| error.to_string()),
@@ -156,6 +159,10 @@ impl Member {
 
     fn listed(&self, member: u64) -> Option<String> {
         self.members().into_iter().find(|known| known.id.0 == member).map(|known| known.address)
+    }
+
+    fn is_listed_as_witness(&self, member: u64) -> bool {
+        self.members().iter().any(|known| known.id.0 == member && known.is_witness)
     }
 
     fn used(&self, member: u64) -> Option<String> {

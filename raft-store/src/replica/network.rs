@@ -83,6 +83,11 @@ impl Peers {
         self.peering.as_ref().map(|peering| peering.address.clone())
     }
 
+    /// Whether this member was started as a witness.
+    pub(super) fn is_witness(&self) -> bool {
+        self.peering.as_ref().is_some_and(|peering| peering.is_witness)
+    }
+
     /// How to start if there is no data yet.
     pub(crate) fn begin(&self) -> Begin {
         self.peering.as_ref().map_or(Begin::NewCluster, |peering| peering.begin)

@@ -4,6 +4,7 @@
 //! - A new commit index waits up to [`COMMIT_HOLD`] for entries with which it can travel.
 //!
 //! Neither applies to a member whose clients wait for it to apply the log, which it shows by forwarding a write or a read.
+//! A server never rests because a witness is ahead: that witness would have to win the next election.
 //! Only the time of a message changes, so the safety of Raft does not depend on this module.
 
 use std::collections::BTreeMap;
@@ -31,6 +32,8 @@ pub(crate) struct Pace(Mutex<Members>);
 struct Members {
     /// Empty while the membership changes.
     voters: Vec<u64>,
+    /// The witnesses among them.
+    witnesses: Vec<u64>,
     followers: BTreeMap<u64, Follower>,
 }
 
@@ -49,11 +52,12 @@ impl Follower {
 }
 
 impl Pace {
-    /// Sets the voters, the leader included. Without any, nothing is delayed.
-    pub(super) fn set_voters(&self, voters: Vec<u64>) {
+    /// Sets the voters, the leader included, each with whether it is a witness. Without any, nothing is delayed.
+    pub(super) fn set_voters(&self, voters: impl Iterator<Item = (u64, bool)> + Clone) {
         let mut members = self.members();
         members.followers.values_mut().for_each(|follower| follower.acknowledged = None);
-        members.voters = voters;
+        members.witnesses = voters.clone().filter(|(_, is_witness)| *is_witness).map(|(id, _)| id).collect();
+        members.voters = voters.map(|(id, _)| id).collect();
     }
 
     /// Notified when the appends to a member must no longer wait.
@@ -78,9 +82,11 @@ impl Pace {
     /// Records an acknowledgement, and returns whether the member may rest: the leader and followers that do not rest were a
     /// quorum for this index without it.
     pub(super) fn acknowledge(&self, member: u64, index: u64) -> bool {
-        let Members { voters, followers } = &mut *self.members();
+        let Members { voters, witnesses, followers } = &mut *self.members();
         let is_ahead = |voter: &&u64| {
-            **voter != member && followers.get(*voter).is_some_and(|other| other.acknowledged >= Some(index))
+            **voter != member
+                && !witnesses.contains(voter)
+                && followers.get(*voter).is_some_and(|other| other.acknowledged >= Some(index))
         };
         let is_spare = voters.iter().filter(is_ahead).count() >= voters.len() / 2;
         let follower = followers.entry(member).or_default();
@@ -105,10 +111,10 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Member 1 leads. Each step is `MEMBER:INDEX`, followed by `z` if the member may rest.
+    /// Member 1 leads, and member 9 is a witness. Each step is `MEMBER:INDEX`, followed by `z` if the member may rest.
     fn check(voters: u64, steps: &str) {
         let pace = Pace::default();
-        pace.set_voters((1..=voters).collect());
+        pace.set_voters((1..=voters).map(|id| (id, false)).chain(steps.contains("9:").then_some((9, true))));
         for step in steps.split_whitespace() {
             let (member, index) = step.trim_end_matches('z').split_once(':').expect("a colon");
             let rests = pace.acknowledge(member.parse().expect("a member"), index.parse().expect("an index"));
@@ -124,6 +130,11 @@ mod tests {
     }
 
     #[test]
+    fn a_witness_rests_but_lets_no_server_rest() {
+        check(2, "9:1 2:1 2:2 9:2z 9:3 2:3");
+    }
+
+    #[test]
     fn a_learner_does_not_count_for_the_quorum() {
         check(3, "4:1 2:1 3:1z 4:1z");
     }
@@ -136,7 +147,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_member_with_waiting_clients_does_not_rest() {
         let pace = Pace::default();
-        pace.set_voters(vec![1, 2, 3]);
+        pace.set_voters((1..=3).map(|id| (id, false)));
         assert!(!pace.acknowledge(2, 9) && pace.acknowledge(3, 1) && pace.may_wait(3));
         pace.urge(3);
         assert!(!pace.acknowledge(3, 2) && !pace.may_wait(3));

@@ -51,6 +51,9 @@ impl Member {
                 Ok(PeerReply::Snapshot(wire::SnapshotReply { vote: Some(convert::vote(&vote)) }))
             }
             PeerRequest::Transfer(request) => {
+                if request.to == self.id().0 && self.peers().is_witness() {
+                    return Ok(PeerReply::Transfer(wire::TransferReply { accepted: false }));
+                }
                 let request = read_transfer(request)?;
                 self.context().vitals.expect(crate::vitals::Cause::Transfer);
                 let answer = self.raft().handle_transfer_leader(request).await.map_err(stopped)?;
@@ -72,6 +75,7 @@ impl Member {
                     excluded_at: self.excluded_at(MemberId(from)),
                     time_ms: self.time_ms(),
                     version: env!("CARGO_PKG_VERSION").to_owned(),
+                    is_witness: self.peers().is_witness(),
                     ..addresses
                 }))
             }

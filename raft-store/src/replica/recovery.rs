@@ -111,6 +111,11 @@ impl StoppedMember {
         self.contents.state.view()
     }
 
+    /// The state after the last entry.
+    pub(super) fn state(&self) -> &State {
+        &self.contents.state
+    }
+
     /// The number of objects.
     pub fn objects(&self) -> usize {
         self.contents.state.view().len()
@@ -121,7 +126,17 @@ impl StoppedMember {
         infos(&self.contents.membership)
     }
 
-    /// Makes a new cluster whose only member is this one. Returns its revision.
+    /// Lets [`Self::force_new_cluster`] use the state of a member with a newer log, such as a witness. Nothing is written.
+    pub fn adopt(&mut self, newer: Self) {
+        let terms = [self.vote, newer.vote].into_iter().flatten().map(|vote| vote.leader_id.term);
+        let term = terms.chain([self.last().term, newer.last().term]).max().unwrap_or_default();
+        // The own log may be longer, with entries of an earlier term that were never committed.
+        let index = self.last().index.max(newer.last().index);
+        self.last = convert::read_position(proto::store::LogPosition { term, leader: 0, index });
+        self.contents = newer.contents;
+    }
+
+    /// Makes a new cluster whose only member is this one, as a server even if it was a witness. Returns its revision.
     ///
     /// The snapshot is written first. After a crash before the log is updated, the member starts with it, or this
     /// function is called again.
@@ -154,7 +169,7 @@ impl StoppedMember {
         let entries = state.view().entries().cloned();
         let state = State::restored(state.feature_level(), revision, revision, entries, []);
         let address = self.members().into_iter().find(|member| member.id == id).map(|member| member.address);
-        let peer = Peer { address: address.unwrap_or_default() };
+        let peer = Peer { address: address.unwrap_or_default(), is_witness: false };
         let membership = Membership::new(vec![BTreeSet::from([id.0])], BTreeMap::from([(id.0, peer)]))
             .map_err(|_| damaged("a membership of one member is refused"))?;
         let membership = StoredMembership::new(Some(position), membership);

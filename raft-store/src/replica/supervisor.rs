@@ -3,6 +3,7 @@
 
 mod forward;
 mod reads;
+mod roles;
 mod submit;
 
 use std::io;
@@ -27,20 +28,20 @@ use super::arrivals::Arrivals;
 use super::levels::MemberLevel;
 use super::medium::Medium;
 use super::member::{COMMIT_WAIT_MAX, EngineContext, Member};
-use super::membership::{CHANGE_MAX, HANDOVER_MAX, MemberInfo, MembershipError};
+use super::membership::{CHANGE_MAX, MemberInfo, MembershipError};
 use super::moving::AnnounceOutcome;
 use super::network::{OTHER_REPLY, PeerClient, Peers};
 use super::snapshot::Incoming;
 use super::soundness::Soundness;
 use super::transport::{PeerReply, PeerRequest, Peering, Refused};
-use super::types::TypeConfig;
+use super::types::{Peer, TypeConfig};
 use crate::alarm::Alarm;
 use crate::error::{OpenError, ProposeError, ReadError};
 use crate::housekeeping::Limits;
 use crate::machine::{Machine, Shared};
 use crate::member_id::MemberId;
 use crate::seams::Seams;
-use crate::vitals::{Cause, Progress, Vitals};
+use crate::vitals::{Progress, Vitals};
 
 /// Opens the medium. Called again after each disk failure.
 pub(crate) type Opener = Arc<dyn Fn() -> BoxFuture<'static, io::Result<Medium>> + Send + Sync>;
@@ -322,10 +323,11 @@ impl Replica {
         self.running.load().leader_id().map(MemberId)
     }
 
-    /// A client for each other member.
-    pub(crate) fn others(&self) -> Vec<PeerClient> {
+    /// A client for each other member that is not a witness.
+    pub(crate) fn other_servers(&self) -> Vec<PeerClient> {
         let member = self.running.load();
-        let others = member.members().into_iter().filter(|other| other.id != self.factory.id);
+        let others =
+            member.members().into_iter().filter(|other| other.id != self.factory.id && !other.is_witness);
         others.map(|other| member.peers().client(other.id, &other.address)).collect()
     }
 
@@ -372,18 +374,16 @@ impl Replica {
         self.running.load().members()
     }
 
-    /// This member; `None` without peers.
-    pub(crate) fn own_member(&self) -> Option<MemberInfo> {
-        let address = self.factory.peering.as_ref()?.address.to_string();
-        let id = self.factory.id;
-        let is_voter = self.members().iter().any(|member| member.id == id && member.is_voter);
-        Some(MemberInfo { id, address, is_voter })
-    }
-
     /// Admits a new member and makes it a voter.
-    pub(crate) async fn admit(&self, id: MemberId, address: String) -> Result<(), MembershipError> {
+    pub(crate) async fn admit(
+        &self,
+        id: MemberId,
+        address: String,
+        is_witness: bool,
+    ) -> Result<(), MembershipError> {
         let member = self.member();
-        let admitting = self.uncancellable(async move { member.admit(id, &address).await });
+        let admitting =
+            self.uncancellable(async move { member.admit(id, Peer { address, is_witness }).await });
         admitting.await.unwrap_or_else(|| Err(unknown(ENGINE_STOPPED)))
     }
 
@@ -433,16 +433,6 @@ impl Replica {
         self.running.load().answered()
     }
 
-    /// Transfers leadership to another voter. Returns whether another member leads.
-    pub(crate) async fn hand_over(&self) -> bool {
-        let member = self.member();
-        if member.is_sole() || !self.has_peers() || member.leads().is_none() {
-            return false;
-        }
-        self.factory.vitals.expect(Cause::Transfer);
-        self.uncancellable(async move { member.hand_over(HANDOVER_MAX).await }).await.unwrap_or(false)
-    }
-
     /// Whether the log is long enough for a snapshot.
     pub(crate) fn wants_snapshot(&self, limits: &Limits) -> bool {
         self.running.load().wants_snapshot(limits)
@@ -486,7 +476,7 @@ impl Replica {
                 if seen.replace((position, is_settled)) != Some((position, is_settled)) {
                     let members = member.members();
                     let voters = members.iter().filter(|member| member.is_voter && is_settled);
-                    member.peers().pace().set_voters(voters.map(|voter| voter.id.0).collect());
+                    member.peers().pace().set_voters(voters.map(|voter| (voter.id.0, voter.is_witness)));
                     member
                         .peers()
                         .book()

@@ -236,6 +236,9 @@ pub struct Peering {
     pub transport: Arc<dyn Transport>,
     /// How to start if there is no data yet.
     pub begin: Begin,
+    /// Whether this member is a witness: it votes and keeps the log, has no history on disk, and leads only until a server can. It
+    /// must stay the same as long as the data exists.
+    pub is_witness: bool,
 }
 
 /// How a member without data starts. A member with data continues with it.

@@ -48,6 +48,8 @@ impl fmt::Display for Proposal {
 pub(crate) struct Peer {
     /// `host:port`; empty if the member has never had peers.
     pub(crate) address: String,
+    /// Whether the member is a witness. This never changes.
+    pub(crate) is_witness: bool,
 }
 
 /// Learns what becomes of a write. The engine calls it in its own tasks.

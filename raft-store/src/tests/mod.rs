@@ -13,3 +13,4 @@ mod recovery;
 mod sound;
 mod watching;
 mod wires;
+mod witness;

@@ -55,7 +55,7 @@ async fn after_all_members_have_moved_one_address_is_enough() {
     let mut trio = Trio::new().await;
     move_away(&mut trio, &[0, 1, 2]).await;
     assert_eq!(trio.stores[1].announce(Vec::new()).await, AnnounceOutcome::Unanswered);
-    take_part(&trio, &[Member { id: 1, address: "moved-1".into() }]).await;
+    take_part(&trio, &[Member { id: 1, address: "moved-1".into(), is_witness: false }]).await;
 }
 
 #[tokio::test(start_paused = true)]

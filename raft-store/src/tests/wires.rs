@@ -14,7 +14,7 @@ use crate::log::FaultyBackend;
 use crate::peers::{
     Begin, PeerReply, PeerRequest, Peering, SnapshotBody, Transport, TransportError, message,
 };
-use crate::{Limits, Medium, MemberId, Options, Seams, Store};
+use crate::{Limits, Medium, MemberId, OpenError, Options, Seams, Store};
 
 /// How long a message takes in one direction.
 pub(super) const DELAY: Duration = Duration::from_millis(1);
@@ -193,21 +193,42 @@ impl Wires {
         begin: Begin,
         address: &str,
     ) -> Store {
+        self.open(computer, member, begin, address, false).await.expect("a readable disk")
+    }
+
+    /// Starts a member in a role.
+    pub(super) async fn open(
+        &self,
+        computer: &Computer,
+        member: u64,
+        begin: Begin,
+        address: &str,
+        is_witness: bool,
+    ) -> Result<Store, OpenError> {
         let (disk, memory_snapshot) = (computer.disk.clone(), computer.memory_snapshot.clone());
         let medium = move || Ok(Medium::new(Box::new(FaultyBackend::open(&disk)), &memory_snapshot));
-        let end = End { wires: self.clone(), me: member };
-        let peering =
-            Peering { cluster: "test".into(), address: address.into(), transport: Arc::new(end), begin };
         let options = Options {
             data_dir: None,
             member: MemberId(member),
-            peering: Some(peering),
+            peering: Some(self.peering(member, begin, address, is_witness)),
             // A few entries.
             limits: Limits { log_held_bytes_max: 2000, ..Limits::default() },
         };
-        let store = Store::open_on(medium, options, Seams::seeded(member)).await.expect("a readable disk");
-        self.stores.lock().expect("not poisoned").insert(address.to_owned(), store.clone());
-        store
+        let store = Store::open_on(medium, options, Seams::seeded(member)).await?;
+        self.plug(&store);
+        Ok(store)
+    }
+
+    /// The connection of a member to this network.
+    pub(super) fn peering(&self, member: u64, begin: Begin, address: &str, is_witness: bool) -> Peering {
+        let transport = Arc::new(End { wires: self.clone(), me: member });
+        Peering { cluster: "test".into(), address: address.into(), transport, begin, is_witness }
+    }
+
+    /// Makes a store reachable at its address.
+    pub(super) fn plug(&self, store: &Store) {
+        let address = store.own_member().expect("it has peers").address;
+        self.stores.lock().expect("not poisoned").insert(address, store.clone());
     }
 
     /// Ends the process of a member. Its disk is kept.

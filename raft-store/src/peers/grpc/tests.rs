@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tracing::span::{Attributes, Id, Record};
 
-use super::{Grpc, PEER_NAME, serve};
+use super::{Grpc, PEER_NAME, WITNESS_NAME, serve};
 use crate::past::{Retention, Scope};
 use crate::peers::{Begin, PeerRequest, Peering, Transport as _, message};
 use crate::tests::fixture::{applied, content, put};
@@ -34,8 +34,9 @@ impl Authority {
         roots
     }
 
-    fn issue(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
-        let mut params = CertificateParams::new(vec![PEER_NAME.to_owned()]).expect("a name");
+    fn issue(&self, names: &[&str]) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+        let mut params = CertificateParams::new(names).expect("a name");
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate().expect("randomness");
@@ -45,7 +46,11 @@ impl Authority {
 
     /// A client with a certificate of `self` that trusts servers of `trusted`.
     fn client(&self, trusted: &Self) -> rustls::ClientConfig {
-        let (chain, key) = self.issue();
+        self.client_named(trusted, &[PEER_NAME])
+    }
+
+    fn client_named(&self, trusted: &Self, names: &[&str]) -> rustls::ClientConfig {
+        let (chain, key) = self.issue(names);
         rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("versions")
@@ -58,7 +63,7 @@ impl Authority {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()), provider.clone()).build();
-        let (chain, key) = self.issue();
+        let (chain, key) = self.issue(&[PEER_NAME]);
         rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
@@ -88,6 +93,7 @@ async fn start_with(authority: &Authority, member: u64, begin: Begin, limits: Li
         address: address.as_str().into(),
         transport: Arc::new(Grpc::new(authority.client(authority))),
         begin,
+        is_witness: false,
     };
     let options =
         Options { member: MemberId(member), peering: Some(peering), limits, ..Options::in_dir(data.path()) };
@@ -98,9 +104,36 @@ async fn start_with(authority: &Authority, member: u64, begin: Begin, limits: Li
 }
 
 fn admission(from: u64, address: &str) -> PeerRequest {
-    let envelope = Some(message::Envelope { cluster: "test".into(), from, to: 0 });
-    let member = Some(proto::store::Member { id: from, address: address.to_owned() });
-    PeerRequest::Admit(message::AdmitRequest { envelope, member })
+    let envelope = message::Envelope { cluster: "test".into(), from, to: 0 };
+    let member = proto::store::Member { id: from, address: address.to_owned(), is_witness: false };
+    crate::peers::admission(envelope, member)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_certificate_of_a_witness_allows_no_write_and_no_change_of_other_members() {
+    let authority = Authority::new();
+    let server = start(&authority, 1, Begin::NewCluster).await;
+    let witness = Grpc::new(authority.client_named(&authority, &[PEER_NAME, WITNESS_NAME]));
+    let envelope = || message::Envelope { cluster: "test".into(), from: 8, to: 1 };
+    let other = proto::store::Member { id: 6, address: server.address.clone(), is_witness: true };
+    let envelope_only = Some(envelope());
+    for request in [
+        PeerRequest::Propose(message::ProposeRequest {
+            envelope: envelope_only.clone(),
+            ..Default::default()
+        }),
+        PeerRequest::Remove(message::RemoveRequest { envelope: envelope_only.clone(), id: 1 }),
+        PeerRequest::History(message::HistoryRequest { envelope: envelope_only.clone(), until: 1 }),
+        admission(8, &server.address),
+        crate::peers::admission(envelope(), other),
+    ] {
+        let refused = witness.call(MemberId(1), &server.address, request).await.expect_err("it is a witness");
+        assert!(refused.reason.contains("certificate of a witness"), "{refused}");
+    }
+    let read = message::ReadIndexRequest { envelope: envelope_only, ..Default::default() };
+    witness.call(MemberId(1), &server.address, PeerRequest::ReadIndex(read)).await.expect("it is a member");
+    server.store.shutdown().await;
+    server.stop.cancel();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
