@@ -17,6 +17,9 @@ use x509_parser::extensions::GeneralName;
 
 use crate::config::ClientAuth;
 
+/// Number of names by which one certificate is found. Public authorities allow a few hundred.
+const NAMES_MAX: usize = 1000;
+
 pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
 
@@ -65,6 +68,26 @@ pub fn validity(secret: &Object) -> Option<Validity> {
     });
     let hosts = hosts.collect();
     Some(Validity { from, until, hosts })
+}
+
+/// The hosts and wildcards of the first certificate in `tls.crt`: its DNS names, or else its common name, as in ingress-nginx.
+pub fn names(secret: &Object) -> Vec<String> {
+    let common_name = || {
+        let chain = STANDARD.decode(secret.data.get("tls.crt")?).ok()?;
+        let first = CertificateDer::pem_slice_iter(&chain).next()?.ok()?;
+        let (_, first) = x509_parser::parse_x509_certificate(&first).ok()?;
+        let name = first.subject().iter_common_name().next()?.as_str().ok()?;
+        Some(vec![name.to_ascii_lowercase()])
+    };
+    let listed = validity(secret).map(|validity| validity.hosts).filter(|hosts| !hosts.is_empty());
+    let mut names = listed.or_else(common_name).unwrap_or_default();
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    names
+        .retain(|name| name.len() <= 253 && name.strip_prefix("*.").unwrap_or(name).split('.').all(is_label));
+    names.truncate(NAMES_MAX);
+    names
 }
 
 /// Checks that the proxy can use the certificate and the key of a Secret.

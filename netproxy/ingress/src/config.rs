@@ -77,6 +77,9 @@ pub struct Certificate {
     #[serde(rename = "door")]
     pub address: ListenerAddress,
     pub hosts: Vec<String>,
+    /// The names in the certificate, if its Ingress lists no hosts for it. Unlike `hosts`, they claim nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
     /// Chain and key as in a Secret: PEM in base64.
     pub pair: [String; 2],
 }

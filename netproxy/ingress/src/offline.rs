@@ -94,7 +94,11 @@ impl Offline {
             let config = CompiledConfig::decode(&secret).expect("it was read before");
             (
                 config.matches(),
-                config.certificates.iter().map(|certificate| certificate.hosts.len()).sum::<usize>(),
+                config
+                    .certificates
+                    .iter()
+                    .map(|certificate| certificate.hosts.len() + certificate.names.len())
+                    .sum::<usize>(),
             )
         });
         assert_eq!(self.table.size(), sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1)));

@@ -35,6 +35,16 @@ for unit in first renewed; do
     certify $unit
     shows 'web?2' shop https://shop.example -w '%{http_version}'
 done
+# Entries of tls without hosts. Each site gets the certificate with its name, also after a renewal.
+for name in blog wiki blog; do
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout $name.key -out $name.crt -subj /CN=site \
+        -addext subjectAltName=DNS:$name.example 2>/dev/null
+    kubectl create secret tls $name --cert $name.crt --key $name.key --dry-run=client -o yaml | kubectl apply -f - >/dev/null
+    apply networking.k8s.io/v1 Ingress $name "spec: {tls: [{secretName: $name}], rules: [{host: $name.example,
+        http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}}]}"
+    shows web fetch --cacert $name.crt --connect-to ::172.30.0.101: https://$name.example
+done
+remove ingress blog wiki
 shows '308 https://shop.example/a' shop shop.example/a -w '%{http_code} %{redirect_url}'
 shows 'no*' kubectl auth can-i get secret/shop --as system:node:agent-0 --as-group system:nodes
 change ingress/shop '{defaultBackend: {service: {name: api, port: {number: 80}}}}'

@@ -119,6 +119,7 @@ pub struct CachedObject {
     /// The positions of the TCP ports of a Service, by their names and numbers as JSON.
     ports: OnceLock<BTreeMap<String, usize>>,
     key_problem: OnceLock<Option<String>>,
+    names: OnceLock<Vec<String>>,
 }
 
 impl From<Object> for CachedObject {
@@ -129,7 +130,7 @@ impl From<Object> for CachedObject {
                 .data
                 .retain(|key, value| value.len() <= HASH_BYTES_MAX || READ_KEYS.contains(&key.as_str()));
         }
-        Self { object, ports: OnceLock::new(), key_problem: OnceLock::new() }
+        Self { object, ports: OnceLock::new(), key_problem: OnceLock::new(), names: OnceLock::new() }
     }
 }
 
@@ -163,6 +164,11 @@ impl CachedObject {
     /// The chain and the key in a Secret.
     pub fn pair(&self) -> [&str; 2] {
         ["tls.crt", "tls.key"].map(|name| self.data.get(name).map_or("", String::as_str))
+    }
+
+    /// The hosts and wildcards of the certificate in a Secret.
+    pub fn names(&self) -> &[String] {
+        self.names.get_or_init(|| certificates::names(&self.object))
     }
 
     /// Why the pair of a Secret cannot be used.

@@ -198,6 +198,7 @@ fn add(
         (None, Some(pair)) => config.certificates.push(Certificate {
             address,
             hosts: vec![host],
+            names: Vec::new(),
             pair: pair.map(str::to_owned),
         }),
         (None, None) => {}

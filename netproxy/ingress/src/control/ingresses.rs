@@ -11,6 +11,7 @@ use runtime::Key;
 
 use super::annotations::{Annotations, Reader, traffic};
 use super::budget::{self, Budget};
+use super::claims::wildcard;
 use super::context::{Kind, PlanContext};
 use super::plan::{self, CLASS, CONTROLLER, Plan, Problem};
 use super::settings::{self, SHARED_HOSTS};
@@ -271,9 +272,28 @@ impl<'a> Compiler<'a> {
             let yields = context.claims.yields(&name, host, rival);
             contested.extend(yields.then(|| host.to_owned()));
             self.refused.extend((yields && refuses).then_some(host));
-            self.warn(conflict(host, &rival.by.namespace, (yields, refuses)));
+            if !(host.is_empty() && self.needs_no_default()) {
+                self.warn(conflict(host, &rival.by.namespace, (yields, refuses)));
+            }
         }
         contested
+    }
+
+    /// Whether each rule has a host that one of the certificates without hosts names. It then does not matter which namespace
+    /// has the default certificate.
+    fn needs_no_default(&self) -> bool {
+        let (spec, namespace) = (&self.ingress.spec, &self.ingress.metadata.namespace);
+        let unlisted = secured(self.ingress).filter(|tls| items(&tls["hosts"]).is_empty());
+        let secrets = BTreeSet::from_iter(unlisted.map(|tls| text(&tls["secretName"])));
+        let found = |name| plan::certificate(self.context, &Key::new(namespace, name)).ok();
+        let secrets = Vec::from_iter(secrets.into_iter().filter_map(found));
+        let names = BTreeSet::from_iter(secrets.iter().flat_map(|secret| secret.names()).map(String::as_str));
+        let is_named =
+            |host: &str| names.contains(host) || wildcard(host).is_some_and(|wide| names.contains(&*wide));
+        let rules = items(&spec["rules"]);
+        !rules.is_empty()
+            && !spec["defaultBackend"].is_object()
+            && rules.iter().all(|rule| is_named(text(&rule["host"])))
     }
 
     /// One for each Secret, however often it is named. The first usable Secret of a host counts.
@@ -284,17 +304,25 @@ impl<'a> Compiler<'a> {
             let name = text(&tls["secretName"]);
             let found = plan::certificate(self.context, &Key::new(&self.ingress.metadata.namespace, name));
             let Ok(secret) = found.map_err(|problem| self.warn(problem)) else { continue };
-            for host in hosts_of(tls).filter(|host| taken.insert(host)) {
-                let at = *positions.entry(name).or_insert(certificates.len());
-                if at == certificates.len() {
-                    let pair = self.budget.take(secret.pair())?.map(str::to_owned);
-                    certificates.push(Certificate {
-                        address: (INGRESS.to_owned(), 443),
-                        hosts: Vec::new(),
-                        pair,
-                    });
-                }
+            let hosts = Vec::from_iter(hosts_of(tls).filter(|host| taken.insert(host)));
+            let names = if items(&tls["hosts"]).is_empty() { secret.names() } else { &[] };
+            if hosts.is_empty() && names.is_empty() {
+                continue;
+            }
+            let at = *positions.entry(name).or_insert(certificates.len());
+            if at == certificates.len() {
+                let pair = self.budget.take(secret.pair())?.map(str::to_owned);
+                certificates.push(Certificate {
+                    address: (INGRESS.to_owned(), 443),
+                    pair,
+                    ..Certificate::default()
+                });
+            }
+            for host in hosts {
                 certificates[at].hosts.push(self.budget.take(host)?.to_owned());
+            }
+            if certificates[at].names.is_empty() && !names.is_empty() {
+                certificates[at].names = self.budget.take(names)?.to_vec();
             }
         }
         Ok(certificates)

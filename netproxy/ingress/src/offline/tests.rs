@@ -215,6 +215,90 @@ fn refusal_also_covers_certificates_and_rules_without_a_host() {
     }
 }
 
+/// Applies an [`ingress`] with one more entry of `tls` without hosts for each word `has=NAME,…`. Its certificate has these DNS
+/// names, and the key of the Ingress as its common name.
+fn apply_with_certificates(cluster: &mut Offline, key: &str, words: &str) {
+    let mut ingress = ingress(key, words);
+    let (namespace, name) = key.split_once('/').unwrap();
+    for (at, names) in words.split_whitespace().filter_map(|word| word.strip_prefix("has=")).enumerate() {
+        let mut fields =
+            rcgen::CertificateParams::new(Vec::from_iter(names.split(',').map(str::to_owned))).unwrap();
+        fields.distinguished_name.push(rcgen::DnType::CommonName, format!("{key}{}", "+".repeat(at)));
+        let own = rcgen::KeyPair::generate().unwrap();
+        let [chain, own] =
+            [fields.self_signed(&own).unwrap().pem(), own.serialize_pem()].map(|pem| STANDARD.encode(pem));
+        let metadata = json!({"namespace": namespace, "name": format!("{name}-{at}")});
+        cluster.apply(
+            &json!({"kind": "Secret", "metadata": metadata, "data": {"tls.crt": chain, "tls.key": own}}),
+        );
+        ingress["spec"]["tls"].as_array_mut().unwrap().push(json!({"secretName": format!("{name}-{at}")}));
+    }
+    cluster.apply(&ingress);
+    cluster.settle();
+}
+
+/// The common name of the certificate for a host: the key of its Ingress, with `+` for a second one, or `listed`.
+fn served(cluster: &Offline, host: &str) -> String {
+    let Some(found) = cluster.table.certificate(&(INGRESS.to_owned(), 443), host) else {
+        return "none".to_owned();
+    };
+    let (_, first) = x509_parser::parse_x509_certificate(&found.cert[0]).unwrap();
+    let name = first.subject().iter_common_name().next().unwrap().as_str().unwrap();
+    if name.contains('/') { name } else { "listed" }.to_owned()
+}
+
+/// Each entry of `tls` without hosts was only a default, so all sites got the certificate of the oldest. A row has the
+/// Ingresses in the order in which they are applied, and the certificates of `x.example`, `y.example` and `z.test`.
+#[test]
+fn certificates_without_hosts_are_found_by_their_names_and_take_no_host_of_another_namespace() {
+    for (ingresses, expected) in [
+        ("a/1 x.example/ has=x.example; a/2 y.example/ has=y.example", "a/1 a/2 a/1"),
+        ("a/1 x.example/ has=x.example; b/2 y.example/ has=y.example", "a/1 b/2 a/1"),
+        ("a/1 x.example/ y.example/ has=x.example has=Y.example", "a/1 a/1+ a/1"),
+        ("c/1 has=z.test; a/2 has=*.example; a/3 x.example/; a/4 y.example/ has=y.example", "a/2 a/4 c/1"),
+        ("a/1 x.example/ tls=x.example; a/2 has=x.example,y.example", "listed a/2 a/2"),
+        // A renewal, and one for other names.
+        (
+            "c/1 has=z.test; a/2 x.example/ has=x.example; a/2 x.example/ has=y.example has=x.example",
+            "a/2+ a/2 c/1",
+        ),
+        // An older Ingress names the host in its certificate, and also in a rule.
+        ("c/1 has=z.test; a/3 x.example/ has=*.example; b/2 has=x.example", "a/3 a/3 c/1"),
+        ("c/1 has=z.test; a/3 x.example/ has=x.example; b/2 x.example/ has=x.example", "a/3 c/1 c/1"),
+        // The host has no certificate of its own, or that of a listed wildcard.
+        ("c/1 has=z.test; a/3 x.example/; b/2 has=x.example,y.example", "c/1 b/2 c/1"),
+        ("a/3 tls=*.example; b/2 has=x.example", "listed listed b/2"),
+        // A name in a certificate does not reserve the host.
+        ("b/1 z.test/ has=z.test,*.example; a/2 x.example/ has=x.example", "a/2 b/1 b/1"),
+        // The namespace that gets the requests by a rule without a host is preferred.
+        ("a/2 / has=z.test has=x.example; b/1 has=x.example,*", "a/2+ DEFAULT a/2"),
+    ] {
+        for (setting, default) in [("warn", "b/1"), ("refuse", "a/2")] {
+            let mut cluster = cluster(setting);
+            secret(&mut cluster, "a", 0);
+            for (key, words) in ingresses.split("; ").filter_map(|one| one.split_once(' ')) {
+                apply_with_certificates(&mut cluster, key, words);
+            }
+            let found = ["x.example", "y.example", "z.test"].map(|host| served(&cluster, host)).join(" ");
+            assert_eq!(found, expected.replace("DEFAULT", default), "{setting}: {ingresses}");
+        }
+    }
+}
+
+#[test]
+fn sites_with_their_own_certificates_do_not_compete_for_the_default() {
+    let mut cluster = cluster("refuse");
+    apply_with_certificates(&mut cluster, "a/1", "x.example/ has=x.example");
+    apply_with_certificates(&mut cluster, "b/2", "y.example/ has=*.example");
+    apply_with_certificates(&mut cluster, "c/3", "z.test/ has=other.test");
+    assert_eq!(["a/1", "b/2", "c/3"].map(|key| reasons(&cluster, key)), ["", "", "HostRefused"]);
+    for (namespace, name) in [("a", "1"), ("b", "2"), ("c", "3")] {
+        cluster.delete("Ingress", namespace, name);
+    }
+    cluster.settle();
+    assert_eq!(cluster.table.size(), (0, 0));
+}
+
 #[test]
 fn a_further_ingress_for_a_host_does_not_repeat_the_plans_of_the_others() {
     let mut cluster = cluster("warn");

@@ -189,7 +189,7 @@ pub fn tls_config(
 }
 
 /// Connects a client with a backend that terminates TLS itself.
-async fn pass_through(session: &Session, rule: &ActiveRule, mut stream: ClientStream) -> io::Result<()> {
+async fn pass_through(session: &Session, rule: &ActiveRule, stream: ClientStream) -> io::Result<()> {
     if rule.config.is_closed || !rule.policy.config.access.admits(session.peer.address) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
@@ -200,8 +200,9 @@ async fn pass_through(session: &Session, rule: &ActiveRule, mut stream: ClientSt
     let backend = rule.by_weight().ok_or(io::ErrorKind::NotFound)?;
     let addresses = session.proxy.addresses(namespace, backend).await.ok_or(io::ErrorKind::NotFound)?;
     for address in addresses.in_turn().take(pool::ATTEMPTS_MAX) {
-        if let Ok(Ok(mut backend)) = timeout(pool::CONNECT_MAX, pool::connect(address)).await {
-            return tokio::io::copy_bidirectional(&mut stream, &mut backend).await.map(drop);
+        if let Ok(Ok(backend)) = timeout(pool::CONNECT_MAX, pool::connect(address)).await {
+            listener::relay(stream, backend).await;
+            return Ok(());
         }
     }
     Err(io::ErrorKind::NotConnected.into())

@@ -44,11 +44,17 @@ pub struct Unfinished(pub Arc<str>);
 struct AddressTable {
     /// Whether each listener has TLS.
     listeners: HashMap<String, bool>,
-    certificates: HashMap<String, Vec<Entry<Arc<CertifiedKey>>>>,
+    /// By the hosts that objects list for them.
+    certificates: Certificates,
+    /// Those without listed hosts, by the names that they contain.
+    named: Certificates,
     settings: Arc<ListenerSettings>,
     /// For requests and for TLS connections. By listener, then by the host of the route. A long search keeps a clone.
     rules: [HashMap<String, HashMap<String, Arc<HostRules>>>; 2],
 }
+
+/// The oldest configuration comes first.
+type Certificates = HashMap<String, Vec<Entry<Arc<CertifiedKey>>>>;
 
 /// A rule and the index of one of its matches.
 pub type MatchedRule = (Arc<ActiveRule>, usize);
@@ -99,6 +105,24 @@ impl AddressTable {
         };
         let hosts = listener.and_then(|listener| self.rules[layer].get(listener));
         keys(address, host).filter_map(move |key| hosts?.get(key))
+    }
+
+    /// The most specific certificate for a host. Any namespace can put any name into a certificate, so a name counts only for
+    /// the namespace that has the host, or while none has it.
+    fn certificate(&self, address: &ListenerAddress, host: &str) -> Option<&Entry<Arc<CertifiedKey>>> {
+        let specific = || keys(address, host).filter(|key| !key.is_empty());
+        let listed = |key: &str| self.certificates.get(key)?.first();
+        let routed = |key: &str| self.rules[REQUESTS].get("")?.get(key)?.holder();
+        let holder = specific()
+            .find_map(routed)
+            .or_else(|| Some(specific().find_map(listed)?.owner.namespace.as_str()));
+        let preferred = holder.or_else(|| routed(""));
+        let own =
+            |key: &str| self.named.get(key)?.iter().find(|entry| Some(&*entry.owner.namespace) == preferred);
+        specific()
+            .find_map(|key| listed(key).or_else(|| own(key)))
+            .or_else(|| specific().filter(|_| holder.is_none()).find_map(|key| self.named.get(key)?.first()))
+            .or_else(|| listed(""))
     }
 }
 
@@ -176,15 +200,14 @@ impl Table {
             table.settings = settings.clone();
         }
         for (given, value) in certified {
-            for host in &given.hosts {
-                let entries = tables
-                    .entry(given.address.clone())
-                    .or_default()
-                    .certificates
-                    .entry(key(host))
-                    .or_default();
-                let at = entries.partition_point(|entry| entry.owner <= owner);
-                entries.insert(at, Entry { owner: owner.clone(), value: value.clone() });
+            for (hosts, is_listed) in [(&given.hosts, true), (&given.names, false)] {
+                for host in hosts {
+                    let table = tables.entry(given.address.clone()).or_default();
+                    let all = if is_listed { &mut table.certificates } else { &mut table.named };
+                    let entries = all.entry(key(host)).or_default();
+                    let at = entries.partition_point(|entry| entry.owner <= owner);
+                    entries.insert(at, Entry { owner: owner.clone(), value: value.clone() });
+                }
             }
         }
         self.replace_rules(
@@ -239,7 +262,11 @@ impl Table {
             .flat_map(HashMap::values);
         (
             rules.map(|rules| rules.size()).sum(),
-            tables.values().flat_map(|table| table.certificates.values()).map(Vec::len).sum(),
+            tables
+                .values()
+                .flat_map(|table| table.certificates.values().chain(table.named.values()))
+                .map(Vec::len)
+                .sum(),
         )
     }
 
@@ -251,16 +278,13 @@ impl Table {
     }
 
     pub fn certificate(&self, address: &ListenerAddress, host: &str) -> Option<Arc<CertifiedKey>> {
-        let tables = self.read();
-        keys(address, host)
-            .find_map(|key| Some(tables.get(address)?.certificates.get(key)?.first()?.value.clone()))
+        Some(self.read().get(address)?.certificate(address, host)?.value.clone())
     }
 
     /// The namespace of the certificate for a host, if its signatures take milliseconds.
     pub fn owner_of_slow_key(&self, address: &ListenerAddress, host: &str) -> Option<Arc<str>> {
         let tables = self.read();
-        let Entry { owner, value } =
-            keys(address, host).find_map(|key| tables.get(address)?.certificates.get(key)?.first())?;
+        let Entry { owner, value } = tables.get(address)?.certificate(address, host)?;
         (value.key.public_key()?.len() > QUICK_KEY_BYTES_MAX).then(|| owner.namespace.as_str().into())
     }
 
@@ -352,6 +376,7 @@ fn change_address(tables: &mut Tables, address: &ListenerAddress, change: impl F
         change(table);
         table.listeners.is_empty()
             && table.certificates.is_empty()
+            && table.named.is_empty()
             && table.rules.iter().all(HashMap::is_empty)
     });
 }
@@ -362,10 +387,14 @@ fn remove_listeners(tables: &mut Tables, name: &str, old: &CompiledConfig) {
         change_address(tables, &listener.address, |table| table.listeners.clear());
     }
     for certificate in &old.certificates {
-        for host in &certificate.hosts {
-            change_address(tables, &certificate.address, |table| {
-                prune(&mut table.certificates, &key(host), |entries| without(entries, name))
-            });
-        }
+        change_address(tables, &certificate.address, |table| {
+            for (hosts, all) in
+                [(&certificate.hosts, &mut table.certificates), (&certificate.names, &mut table.named)]
+            {
+                for host in hosts {
+                    prune(all, &key(host), |entries| without(entries, name));
+                }
+            }
+        });
     }
 }

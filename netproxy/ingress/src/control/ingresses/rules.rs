@@ -43,8 +43,11 @@ pub struct Siblings {
 impl Compiler<'_> {
     pub(super) fn routes(&mut self, certificates: &[Certificate]) -> Result<Vec<Route>, Problem> {
         let (spec, mut routes, mut hosts) = (&self.ingress.spec, Vec::new(), BTreeMap::new());
-        let mut secured: BTreeSet<&str> =
-            certificates.iter().flat_map(|found| &found.hosts).map(String::as_str).collect();
+        let mut secured: BTreeSet<&str> = certificates
+            .iter()
+            .flat_map(|found| found.hosts.iter().chain(&found.names))
+            .map(String::as_str)
+            .collect();
         // These use the certificate of another Ingress.
         secured.extend(
             items(&spec["tls"]).iter().filter(|tls| !tls["secretName"].is_string()).flat_map(hosts_of),

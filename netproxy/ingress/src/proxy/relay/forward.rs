@@ -254,8 +254,7 @@ fn name_protocol(headers: &mut HeaderMap, protocol: HeaderValue) {
 
 async fn tunnel(client: OnUpgrade, backend: Box<http1::Connection>, _held: impl Send) {
     let backend = tokio::time::timeout(RESPONSE_MAX, backend.into_tunnel());
-    if let (Ok(client), Ok(Ok(mut backend))) = tokio::join!(client, backend) {
-        // Both sides notice the end of their connection.
-        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut backend).await;
+    if let (Ok(client), Ok(Ok(backend))) = tokio::join!(client, backend) {
+        listener::relay(TokioIo::new(client), backend).await;
     }
 }

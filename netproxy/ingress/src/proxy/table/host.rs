@@ -24,6 +24,8 @@ pub struct HostRules {
     /// The matches of each configuration, with which it is removed.
     owners: BTreeMap<Arc<Owner>, Vec<MatchedRule>>,
     verifiers: BTreeMap<Arc<Owner>, Arc<ClientVerifier>>,
+    /// The configurations that have rules here although another namespace has the host.
+    guests: BTreeSet<Arc<Owner>>,
 }
 
 impl HostRules {
@@ -43,6 +45,7 @@ impl HostRules {
         }
         let verifier = matches.iter().find_map(|(rule, _)| rule.verifier.clone()).filter(|_| has_host);
         self.verifiers.extend(verifier.map(|verifier| (owner.clone(), verifier)));
+        self.guests.extend((!has_host).then(|| owner.clone()));
         self.owners.insert(owner.clone(), matches);
     }
 
@@ -62,6 +65,7 @@ impl HostRules {
             }
         }
         self.verifiers.remove(owner);
+        self.guests.remove(owner);
         matches.len()
     }
 
@@ -81,6 +85,12 @@ impl HostRules {
     /// The namespace that has this host for itself.
     pub fn keeper(&self) -> Option<&str> {
         self.owners.keys().next().filter(|owner| owner.is_exclusive).map(|owner| owner.namespace.as_str())
+    }
+
+    /// The namespace that has this host, or else the first one with rules for it.
+    pub fn holder(&self) -> Option<&str> {
+        let holder = self.owners.keys().find(|owner| !self.guests.contains(*owner));
+        holder.or(self.guests.first()).map(|owner| owner.namespace.as_str())
     }
 
     pub fn verifier(&self) -> Option<&Arc<ClientVerifier>> {
