@@ -8,6 +8,7 @@
 //! docker.io/rancher/dns:1  ->  mirror-3f9c01a2b7de.kontiki.invalid/proxy/rancher/dns:1, then docker.io/rancher/dns:1
 //! ```
 
+pub mod endpoints;
 mod file;
 #[cfg(test)]
 mod tests;
@@ -45,7 +46,8 @@ struct Mirrors {
 
 #[derive(Clone, Default)]
 struct Config {
-    auth: Option<AuthConfig>,
+    /// In the order in which they are tried.
+    logins: Vec<AuthConfig>,
     tls: Tls,
 }
 
@@ -61,9 +63,11 @@ pub struct Endpoint {
 /// How connections to a host are secured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
+    /// The file of a private CA.
     pub authority: Option<PathBuf>,
     /// The files of a certificate and of its key.
     pub client: Option<(PathBuf, PathBuf)>,
+    /// Whether every certificate is accepted.
     pub skips_verification: bool,
 }
 
@@ -92,7 +96,7 @@ impl Registries {
         let (registry, path) = repository.split_once('/').expect("a repository begins with its registry");
         let logins_at = |host: &str| {
             let of_pod = logins.iter().filter(|_| host == registry).cloned();
-            let of_node = self.auth(host).map(|auth| Login { auth: auth.clone(), owner: None });
+            let of_node = self.logins(host).iter().map(|auth| Login { auth: auth.clone(), owner: None });
             of_pod.chain(of_node).map(|login| only_for(host, login)).collect::<Vec<_>>()
         };
         let (mut attempts, mut hosts) = (Vec::new(), Vec::new());
@@ -161,12 +165,13 @@ impl Registries {
 
     fn needs_aliases(&self, mirrors: &Mirrors) -> bool {
         let hosts = mirrors.endpoints.iter().map(|endpoint| &endpoint.host);
-        let with_login: BTreeSet<_> = hosts.filter(|host| self.auth(host).is_some()).collect();
+        let with_login: BTreeSet<_> = hosts.filter(|host| !self.logins(host).is_empty()).collect();
         !mirrors.rewrites.is_empty() || with_login.len() > 1
     }
 
-    fn auth(&self, host: &str) -> Option<&AuthConfig> {
-        self.configs.get(host)?.auth.as_ref()
+    fn logins(&self, host: &str) -> &[AuthConfig] {
+        let config = self.configs.get(if host == HUB_SERVER { HUB } else { host });
+        config.map_or(&[], |config| &config.logins)
     }
 
     fn tls(&self, host: &str) -> Tls {

@@ -25,17 +25,35 @@ impl Registries {
         entries(&tree).map_err(|why| format!("the file {why}"))?;
         values::keys::check(&tree, KEYS)?;
         let mut problems = Vec::new();
-        let mirrors = section(&tree, "mirrors", &mut problems, mirrors);
-        let mut configs = section(&tree, "configs", &mut problems, |host, entry| {
-            let tls = tls(&entry["tls"], folder).map_err(|why| format!("tls: {why}"))?;
-            Ok(Config { auth: auth(host, &entry["auth"]).map_err(|why| format!("auth: {why}"))?, tls })
-        });
-        // The older place of logins.
-        for (host, auth) in section(&tree, "auths", &mut problems, auth) {
-            let config = configs.entry(host).or_default();
-            config.auth = config.auth.take().or(auth);
+        let mut of_registry = BTreeMap::new();
+        // As in k3s, the mirrors of `docker.io` serve its images. An entry for another of its names stands in for a missing one.
+        for (name, entry) in section(&tree, "mirrors", &mut problems, mirrors) {
+            let is_replaced = tree["mirrors"].get(HUB).is_some() || of_registry.contains_key(HUB);
+            of_registry.insert(if is_replaced { name } else { canonical(&name).to_owned() }, entry);
         }
-        if problems.is_empty() { Ok(Self { mirrors, configs }) } else { Err(problems.join("; ")) }
+        let current = section(&tree, "configs", &mut problems, |host, entry| {
+            let tls = tls(&entry["tls"], folder).map_err(|why| format!("tls: {why}"))?;
+            Ok((auth(host, &entry["auth"]).map_err(|why| format!("auth: {why}"))?, tls))
+        });
+        let (mut configs, mut with_login) = (BTreeMap::<String, Config>::new(), Vec::new());
+        for (name, (login, tls)) in current {
+            let config = configs.entry(canonical(&name).to_owned()).or_default();
+            with_login.extend(login.is_some().then_some(name));
+            config.logins.extend(login);
+            if config.tls == Tls::default() {
+                config.tls = tls;
+            }
+        }
+        // The older place of logins counts only for hosts without one.
+        for (name, login) in section(&tree, "auths", &mut problems, auth) {
+            let logins = &mut configs.entry(canonical(&name).to_owned()).or_default().logins;
+            logins.extend(login.filter(|_| !with_login.contains(&name)));
+        }
+        if problems.is_empty() {
+            Ok(Self { mirrors: of_registry, configs })
+        } else {
+            Err(problems.join("; "))
+        }
     }
 }
 
@@ -48,23 +66,23 @@ fn position(error: &str) -> String {
     }
 }
 
-/// Reads the entries below a key of the file, by host.
+/// Reads the entries below a key of the file, with their hosts. That of Docker's server comes first, because k3s prefers it.
 fn section<T>(
     tree: &Value,
     name: &str,
     problems: &mut Vec<String>,
     read: impl Fn(&str, &Value) -> Result<T, String>,
-) -> BTreeMap<String, T> {
-    let mut found = BTreeMap::new();
+) -> Vec<(String, T)> {
+    let mut found = Vec::new();
     let all = entries(&tree[name]).inspect_err(|why| problems.push(format!("{name} {why}")));
     for (key, entry) in all.unwrap_or_default() {
         let host = if key == ANY { Ok(key.clone()) } else { host(&key) };
-        match host.and_then(|host| entries(&entry).and_then(|_| Ok((read(&host, &entry)?, host)))) {
-            Ok((_, host)) if found.contains_key(&host) => problems.push(format!("{name} has {host} twice")),
-            Ok((entry, host)) => drop(found.insert(host, entry)),
+        match host.and_then(|host| entries(&entry).and_then(|_| read(&host, &entry))) {
+            Ok(entry) => found.push((key, entry)),
             Err(why) => problems.push(format!("{name}[{key:?}]: {why}")),
         }
     }
+    found.sort_by_key(|(key, _)| (key != HUB_SERVER, key != HUB));
     found
 }
 
@@ -90,11 +108,14 @@ fn host(text: &str) -> Result<String, String> {
         && text
             .parse::<http::uri::Authority>()
             .is_ok_and(|host| host.port().is_some() || host.host() == text);
-    match text {
-        HUB_SERVER | "index.docker.io" => Ok(HUB.to_owned()),
-        _ if is_valid => Ok(text.to_owned()),
-        _ => Err("expected a host with an optional port, such as registry.example:5000".to_owned()),
-    }
+    is_valid
+        .then(|| canonical(text).to_owned())
+        .ok_or_else(|| "expected a host with an optional port, such as registry.example:5000".to_owned())
+}
+
+/// Docker's registry has three names.
+fn canonical(host: &str) -> &str {
+    if matches!(host, HUB_SERVER | "index.docker.io") { HUB } else { host }
 }
 
 fn mirrors(registry: &str, entry: &Value) -> Result<Mirrors, String> {

@@ -45,6 +45,34 @@ fn each_login_is_bound_to_its_host() {
     );
 }
 
+/// Guides for k3s recommend the same login under both names, and such a file was refused.
+#[test]
+fn a_file_may_have_several_names_of_dockers_registry() {
+    let file = |first: &str, second: &str| {
+        format!(
+            "configs: {{docker.io: {{auth: {{username: {first}, password: p}}, tls: {{insecure_skip_verify: true}}}}, \
+             registry-1.docker.io: {{auth: {{username: {second}, password: p}}}}, index.docker.io: }}\n\
+             auths: {{docker.io: {{username: older, password: p}}}}"
+        )
+    };
+    for image in ["x:1", "registry-1.docker.io/library/x:1"] {
+        let [pod, a, b] = ["pod", "a", "b"].map(|user| format!("{image} {user}@registry-1.docker.io"));
+        check(&file("a", "a"), image, &[pod.as_str(), a.as_str()]);
+        check(&file("a", "b"), image, &[pod.as_str(), b.as_str(), a.as_str()]);
+    }
+    assert!(parsed(&file("a", "b")).unwrap().hosts()[HUB].tls.skips_verification);
+    let mirror = |file: &str, host: &str| parsed(file).unwrap().hosts()[host].mirrors[0].0.clone();
+    let both = "mirrors: {registry-1.docker.io: {endpoint: [b.example]}, docker.io: {endpoint: [a.example]}}";
+    assert_eq!(
+        [mirror(both, HUB), mirror(both, HUB_SERVER)],
+        ["https://a.example/v2", "https://b.example/v2"]
+    );
+    assert_eq!(
+        mirror("mirrors: {registry-1.docker.io: {endpoint: [b.example]}}", HUB),
+        "https://b.example/v2"
+    );
+}
+
 #[test]
 fn rewrites_apply_to_mirrors_only() {
     let file = r#"
@@ -97,7 +125,7 @@ fn errors_name_their_place_and_no_password() {
         ("mirrors: {'..': }", "expected a host"),
         ("configs: {'https://a': }", "expected a host"),
         ("configs: {'a:b': }", "expected a host"),
-        ("configs: {docker.io: , index.docker.io: }", "configs has docker.io twice"),
+        ("configs: {docker.io: , docker.io: }", "docker.io"),
         ("configs: {'*': {auth: {username: a, password: hidden}}}", "every registry"),
         ("configs: {a: {auth: {password: hidden}}}", "must be set together"),
         ("configs: {a: {auth: hidden}}", "auth: must contain keys"),
