@@ -38,12 +38,13 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log. Only
 /// the binary depends on `ops/local` and `ops/migrate`, and no component depends on a crate in `ops/`.
-const EDGES: [(&str, &[&str]); 40] = [
+const EDGES: [(&str, &[&str]); 42] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
     ("lib/command", &["json-tree"]),
     ("lib/cron", &["values"]),
+    ("lib/dialer", &[]),
     ("lib/json-tree", &[]),
     ("proto/k8s", &[]),
     ("lib/panics", &["values"]),
@@ -61,6 +62,7 @@ const EDGES: [(&str, &[&str]); 40] = [
     (
         "apiserver",
         &[
+            "dialer",
             "json-tree",
             "api-objects",
             "cel-k8s",
@@ -82,6 +84,7 @@ const EDGES: [(&str, &[&str]); 40] = [
     (
         "nodeagent",
         &[
+            "dialer",
             "json-tree",
             "api-objects",
             "k8s",
@@ -102,6 +105,20 @@ const EDGES: [(&str, &[&str]); 40] = [
         &["access", "api-objects", "apiserver", "command", "json-tree", "raft-store", "restoration"],
     ),
     (
+        "ops/distribution",
+        &[
+            "access",
+            "api-objects",
+            "apiserver",
+            "json-tree",
+            "kontiki-backup",
+            "nodeagent",
+            "raft-store",
+            "runtime",
+            "values",
+        ],
+    ),
+    (
         "ops/volumes",
         &[
             "access",
@@ -119,6 +136,7 @@ const EDGES: [(&str, &[&str]); 40] = [
     (
         "ops/cluster",
         &[
+            "dialer",
             "access",
             "api-objects",
             "apiserver",
@@ -150,6 +168,7 @@ const EDGES: [(&str, &[&str]); 40] = [
             "runtime",
         ],
     ),
+    ("ops/images", &["api-objects", "command", "json-tree"]),
     (
         "ops/local",
         &[
@@ -157,7 +176,9 @@ const EDGES: [(&str, &[&str]); 40] = [
             "json-tree",
             "k8s",
             "kontiki-cluster",
+            "kontiki-distribution",
             "kontiki-host",
+            "kontiki-images",
             "listener",
             "netproxy",
             "nodeagent",
@@ -244,6 +265,7 @@ const EDGES: [(&str, &[&str]); 40] = [
             "kontiki-backup",
             "kontiki-cluster",
             "kontiki-host",
+            "kontiki-images",
             "kontiki-local",
             "kontiki-migrate",
             "kontiki-volumes",

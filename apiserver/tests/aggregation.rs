@@ -42,6 +42,7 @@ fn answer(parts: &http::request::Parts, body: &Value) -> (u16, Value) {
             let groups = shown("x-remote-group");
             (200, json!({"user": shown("x-remote-user"), "groups": groups, "credentials": has_credentials}))
         }
+        Some("/audited") => (200, json!(shown("audit-id"))),
         Some("/moved") => (302, Value::Null),
         Some("/protocols") => (200, json!(shown("sec-websocket-protocol"))),
         Some("/tides") => {
@@ -97,6 +98,8 @@ async fn requests_are_forwarded_with_the_identity_of_the_user() {
     assert_eq!(available(&service)["reason"], "Passed");
     let resources = until(&client, SEA, |code, _| code == 200).await;
     assert_eq!(resources["resources"][0]["name"], "tides");
+    let ids = must(&client, 200, "GET", &format!("{SEA}/audited"), &Value::Null).await;
+    assert!(ids[0].as_str().is_some_and(|id| !id.is_empty()), "{ids}");
     let found = discovered(&client, "sea.example.net").await;
     assert_eq!(found["freshness"], "Current", "clients find the resources of an available server");
     assert_eq!(found["resources"][0]["resource"], "tides");

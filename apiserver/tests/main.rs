@@ -10,6 +10,7 @@ mod ending;
 mod life;
 mod lists;
 mod loopback;
+mod outgoing;
 mod quota;
 mod remotes;
 mod saved_files;

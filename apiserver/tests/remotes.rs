@@ -85,15 +85,15 @@ async fn outside_as(
 }
 
 /// An API server with TLS.
-struct Server {
-    api: ApiServer,
+pub struct Server {
+    pub api: ApiServer,
     store: Store,
     port: u16,
     connector: TlsConnector,
 }
 
 impl Server {
-    async fn start(remotes: Remotes, anonymous: Anonymous) -> Self {
+    pub async fn start(remotes: Remotes, anonymous: Anonymous) -> Self {
         Self::start_with(remotes, anonymous, |_| ()).await
     }
 
@@ -143,7 +143,7 @@ impl Server {
     }
 
     /// Returns the status of a TokenReview.
-    async fn review(&self, token: &str) -> Value {
+    pub async fn review(&self, token: &str) -> Value {
         let admin = self.api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
         let review = json!({"spec": {"token": token}}).to_string();
         let request = Request::post("/apis/authentication.k8s.io/v1/tokenreviews")
@@ -155,30 +155,30 @@ impl Server {
         serde_json::from_slice::<Value>(&bytes).expect("JSON")["status"].take()
     }
 
-    async fn stop(self) {
+    pub async fn stop(self) {
         self.api.stop();
         self.store.shutdown().await;
     }
 }
 
 /// A key of an issuer.
-struct IssuerKey {
+pub struct IssuerKey {
     id: &'static str,
     pair: EcdsaKeyPair,
 }
 
 impl IssuerKey {
-    fn new(id: &'static str) -> Self {
+    pub fn new(id: &'static str) -> Self {
         Self { id, pair: EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).expect("a key") }
     }
 
-    fn public(&self) -> Value {
+    pub fn public(&self) -> Value {
         let point = self.pair.public_key().as_ref();
         let (x, y) = (URL_SAFE_NO_PAD.encode(&point[1..33]), URL_SAFE_NO_PAD.encode(&point[33..]));
         json!({"kty": "EC", "crv": "P-256", "alg": "ES256", "use": "sig", "kid": self.id, "x": x, "y": y})
     }
 
-    fn token(&self, claims: &Value) -> String {
+    pub fn token(&self, claims: &Value) -> String {
         let encode = |tree: &Value| URL_SAFE_NO_PAD.encode(tree.to_string());
         let input = format!("{}.{}", encode(&json!({"alg": "ES256", "kid": self.id})), encode(claims));
         let signature = self.pair.sign(&SystemRandom::new(), input.as_bytes()).expect("signed");
@@ -196,7 +196,7 @@ fn self_signed() -> IssuedCertificate {
     IssuedCertificate::from_pem(certificate.pem().as_bytes(), key.serialize_pem().as_bytes()).expect("PEM")
 }
 
-fn issuer_file(url: &str, authority_pem: &str) -> AuthenticationConfiguration {
+pub fn issuer_file(url: &str, authority_pem: &str) -> AuthenticationConfiguration {
     let file = json!({
         "apiVersion": "apiserver.config.k8s.io/v1",
         "kind": "AuthenticationConfiguration",
@@ -212,7 +212,7 @@ fn issuer_file(url: &str, authority_pem: &str) -> AuthenticationConfiguration {
 }
 
 /// Repeats a request until it has the expected answer, because a background task fetches the keys.
-async fn eventually(mut ask: impl AsyncFnMut() -> bool) {
+pub async fn eventually(mut ask: impl AsyncFnMut() -> bool) {
     for _ in 0..200 {
         if ask().await {
             return;

@@ -61,7 +61,6 @@ fn answer(parts: &Parts, review: &Value) -> (u16, Value) {
     match parts.uri.path()[1..].split('/').collect::<Vec<_>>().as_slice() {
         ["moved"] => return (307, json!("/deny")),
         ["circle"] => return (307, json!("circle")),
-        ["found"] => return (302, Value::Null),
         ["deny" | ""] => {
             response["allowed"] = json!(false);
             response["status"] = json!({"code": 409, "message": "full"});
@@ -302,7 +301,6 @@ async fn paths_are_cleaned_and_redirects_that_keep_the_review_are_followed() {
         ("//x/../deny/", 409, "full"),
         ("/moved", 409, "full"),
         ("/circle", 500, "stopped after 10 redirects"),
-        ("/found", 500, "status code 302 but did not return more information"),
     ];
     let all = cases.iter().enumerate().map(|(index, (path, ..))| {
         let url = format!("https://127.0.0.1:{}{path}", hooks.0.port);

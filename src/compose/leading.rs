@@ -106,7 +106,7 @@ pub(super) fn spawn(
 async fn stand_by(client: kube::Client, store: Store, pods: DecodedPods) {
     let mut leadership = store.leadership();
     while leadership.wait_for(Option::is_none).await.is_ok() {
-        if store.members().len() < 2 {
+        if store.servers().len() < 2 {
             // An only server leads again at once.
             tokio::time::sleep(HANDOVER).await;
             continue;
@@ -168,7 +168,7 @@ async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: Cancell
         })
     });
     let ordering = (parts.features.is_some() && has(Feature::Ingress))
-        .then(|| acme::lead(networker.clone(), &parts.cluster, until.clone()));
+        .then(|| acme::lead(networker.clone(), until.clone()));
     let networking = parts
         .features
         .map(|features| tokio::spawn(network::lead(networker, features, parts.ports, until.clone())));

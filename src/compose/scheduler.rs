@@ -6,29 +6,20 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use apiserver::Client;
+use apiserver::proxy::Route;
 use base64::Engine as _;
 use controllers::scheduler::{Config, Transport};
 use futures::future::BoxFuture;
-use http::header::{CONTENT_TYPE, HOST};
-use http::{Request, Uri};
-use http_body_util::{BodyExt as _, Limited};
-use hyper_util::rt::TokioIo;
+use http::Uri;
 use json_tree::Value;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_util::either::Either;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// Size limit of an answer, which may contain thousands of Node objects.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
 
-#[derive(Debug)]
-struct Extender {
-    url: Uri,
-    host: String,
-    tls: Option<(Arc<rustls::ClientConfig>, ServerName<'static>)>,
-}
+struct Extender(Client);
 
 /// Reads a KubeSchedulerConfiguration. The error is a message for the user.
 pub fn read(path: &str) -> Result<Config, String> {
@@ -42,12 +33,11 @@ pub fn read(path: &str) -> Result<Config, String> {
 
 impl Extender {
     fn of(entry: &Value) -> Result<Extender> {
-        let url = entry["urlPrefix"].as_str().and_then(|url| url.parse::<Uri>().ok());
-        let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
-        let url = url.context("urlPrefix must be a URL that starts with http:// or https://")?;
-        let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        if url.scheme_str() == Some("http") {
-            return Ok(Extender { url, host, tls: None });
+        let url = entry["urlPrefix"].as_str().unwrap_or_default();
+        match url.parse::<Uri>().unwrap_or_default().scheme_str() {
+            Some("http") => return Client::plain(url).map(Extender).map_err(anyhow::Error::msg),
+            Some("https") => {}
+            _ => bail!("urlPrefix must be a URL that starts with http:// or https://"),
         }
         let settings = &entry["tlsConfig"];
         let certificates = |name| {
@@ -70,31 +60,22 @@ impl Extender {
             }
             roots => access::pki::trusting(roots, client)?,
         };
-        let name = ServerName::try_from(settings["serverName"].as_str().unwrap_or(&host).to_owned())?;
-        Ok(Extender { url, host, tls: Some((Arc::new(config), name)) })
+        let client = Client::new(url, settings["serverName"].as_str().unwrap_or_default(), config);
+        Ok(Extender(client.map_err(anyhow::Error::msg)?.with_route(Route::of_environment())))
     }
 
     async fn exchange(&self, verb: &str, body: &Value) -> Result<Value> {
-        let port = self.url.port_u16().unwrap_or(if self.tls.is_some() { 443 } else { 80 });
-        let tcp = TcpStream::connect((self.host.as_str(), port)).await?;
-        tcp.set_nodelay(true)?;
-        let stream = match self.tls.clone() {
-            Some((config, name)) => Either::Left(TlsConnector::from(config).connect(name, tcp).await?),
-            None => Either::Right(tcp),
-        };
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        // The task ends when the sender is dropped.
-        tokio::spawn(connection);
-        let request = Request::post(format!("{}/{verb}", self.url.path().trim_end_matches('/')))
-            .header(HOST, self.url.authority().map_or("", |authority| authority.as_str()))
-            .header(CONTENT_TYPE, "application/json");
-        let answer = sender.send_request(request.body(body.to_string())?).await?;
-        ensure!(answer.status().is_success(), "code {}", answer.status().as_u16());
-        let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX)
-            .collect()
-            .await
-            .map_err(anyhow::Error::from_boxed)?;
-        serde_json::from_slice(&body.to_bytes()).context("the answer is not JSON")
+        let answer = self.0.post(&format!("/{verb}"), body.to_string().into(), ANSWER_BYTES_MAX).await;
+        let (status, body) = answer.map_err(anyhow::Error::msg)?;
+        ensure!(status.is_success(), "code {}", status.as_u16());
+        serde_json::from_slice(&body).context("the answer is not JSON")
+    }
+}
+
+/// Without the URL, which may have a password.
+impl std::fmt::Debug for Extender {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Extender")
     }
 }
 

@@ -3,12 +3,9 @@
 //!
 //! Upstream: `k8s.io/component-base/tracing`.
 
-use crate::remote::Https;
+use crate::remote::{Https, url};
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HOST};
-use http::{HeaderMap, Request, StatusCode, Uri};
-use http_body_util::Full;
-use hyper_util::rt::TokioIo;
+use http::{HeaderMap, StatusCode, Uri};
 use json_tree::json;
 use raft_store::Seams;
 use schema::Tree;
@@ -30,7 +27,7 @@ const ERROR: u8 = 2;
 #[derive(Clone)]
 pub struct Collector {
     url: Uri,
-    https: Option<Https>,
+    https: Https,
     sending: Arc<Semaphore>,
 }
 
@@ -54,7 +51,7 @@ pub(crate) struct Span {
 
 impl std::fmt::Debug for Collector {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.url.fmt(formatter)
+        formatter.write_str(&url::without_login(&self.url.to_string()))
     }
 }
 
@@ -70,7 +67,7 @@ impl std::str::FromStr for Collector {
         let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
         let url =
             url.ok_or("expected the URL of a collector for OTLP over HTTP, such as http://localhost:4318")?;
-        let https = (url.scheme_str() == Some("https")).then(|| Https::new("", None)).transpose();
+        let https = if url.scheme_str() == Some("https") { Https::new("", None) } else { Https::plain() };
         Ok(Self {
             url,
             https: https.map_err(|error| error.to_string())?,
@@ -101,27 +98,14 @@ impl Collector {
         tokio::spawn(async move {
             match tokio::time::timeout(SEND_MAX, collector.post(body.to_string().into())).await {
                 Ok(Ok(code)) if code.is_success() => {}
-                result => tracing::warn!(url = %collector.url, ?result, "failed to send a trace"),
+                result => tracing::warn!(url = ?collector, ?result, "failed to send a trace"),
             }
             drop(permit);
         });
     }
 
     async fn post(&self, body: Bytes) -> Result<StatusCode, Box<dyn std::error::Error + Send + Sync>> {
-        if let Some(https) = &self.https {
-            return Ok(https.post(&self.url.to_string(), body, SEND_MAX).await?.status);
-        }
-        let host = self.url.host().unwrap_or_default();
-        let stream = tokio::net::TcpStream::connect((
-            host.trim_matches(['[', ']']),
-            self.url.port_u16().unwrap_or(80),
-        ))
-        .await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        let request =
-            Request::post(self.url.path()).header(HOST, host).header(CONTENT_TYPE, "application/json");
-        Ok(sender.send_request(request.body(Full::new(body))?).await?.status())
+        Ok(self.https.post(&self.url.to_string(), body, SEND_MAX).await?.status)
     }
 }
 

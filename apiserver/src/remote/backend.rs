@@ -4,13 +4,12 @@ use access::pki::{ClientIdentity, connect_error, trusting};
 use axum::body::Body;
 use http::header::UPGRADE;
 use http::{Request, Response};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// Time limit for connecting.
@@ -59,13 +58,14 @@ impl Backend {
         // A connection that changes its protocol does not return.
         let returns = !request.headers().contains_key(UPGRADE);
         while returns && let Some(mut sender) = self.kept(address) {
+            let copy = copy_if_it_reads(&request);
             match sender.try_send_request(request).await {
                 Ok(response) => {
                     self.keep(address, sender);
                     return Ok(response);
                 }
-                // Only a request of which nothing was sent is returned.
-                Err(mut error) => match error.take_message() {
+                // The server may close an open connection at any time. A request of which nothing was sent is returned.
+                Err(mut error) => match error.take_message().or(copy) {
                     Some(unsent) => request = unsent,
                     None => return Err(error.into_error().to_string()),
                 },
@@ -81,12 +81,10 @@ impl Backend {
     }
 
     async fn connect(&self, address: &Address) -> Result<SendRequest<Body>, String> {
-        let stream = TcpStream::connect((address.0.as_str(), address.1)).await;
-        let stream = stream.map_err(|error| error.to_string())?;
-        let _ = stream.set_nodelay(true);
+        let stream = super::proxy::dial(&address.0, address.1).await.map_err(|error| error.to_string())?;
         let secured = self.connector.connect(self.name.clone(), stream).await;
         let secured = secured.map_err(|error| connect_error(&error))?;
-        let handshake = super::http1::client().handshake(TokioIo::new(secured)).await;
+        let handshake = dialer::http1().handshake(TokioIo::new(dialer::AbruptEnd(secured))).await;
         let (sender, connection) = handshake.map_err(|error| error.to_string())?;
         // The task ends when the connection is closed, or its sender is dropped.
         tokio::spawn(connection.with_upgrades());
@@ -116,4 +114,15 @@ impl Backend {
             idle.push((address, sender));
         });
     }
+}
+
+/// A copy of a request that Go would send again.
+fn copy_if_it_reads(request: &Request<Body>) -> Option<Request<Body>> {
+    (request.method().is_safe() && request.body().is_end_stream()).then(|| {
+        let mut copy = Request::new(Body::empty());
+        *copy.method_mut() = request.method().clone();
+        *copy.uri_mut() = request.uri().clone();
+        *copy.headers_mut() = request.headers().clone();
+        copy
+    })
 }

@@ -1,13 +1,17 @@
-//! The connections to an API server, for the command line and for components in processes of their own. They verify the
-//! server as upstream's clients do. The caller reads the kubeconfig and adds the credentials of a request.
+//! The connections to an API server, for the command line and for components in processes of their own, and those to a
+//! scheduler extender. They verify the server as upstream's clients do. The caller reads the kubeconfig and
+//! adds the credentials of a request.
 
 use super::https::{Https, authorities};
+use super::proxy::Route;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::WARNING;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Request, Response, StatusCode};
+use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 use rustls::ClientConfig;
+use std::time::Duration;
 use values::percent;
 
 /// The connections to one API server. Clones share them.
@@ -36,6 +40,35 @@ impl Client {
         Ok(Self { url: url.trim_end_matches('/').to_owned(), https: https.keeping_connections() })
     }
 
+    /// A client of the server at a URL that begins with `http://`.
+    ///
+    /// # Errors
+    /// TLS cannot be initialized.
+    pub fn plain(url: &str) -> Result<Self, String> {
+        let https = Https::plain().map_err(|error| error.to_string())?;
+        Ok(Self { url: url.trim_end_matches('/').to_owned(), https: https.keeping_connections() })
+    }
+
+    /// Reaches the server this way instead of directly.
+    #[must_use]
+    pub fn with_route(self, route: Route) -> Self {
+        Self { https: self.https.with_route(route), ..self }
+    }
+
+    /// Posts a JSON document to a path, and reads an answer of at most `bytes_max`. It has no time limit.
+    pub fn post(
+        &self,
+        path: &str,
+        body: Bytes,
+        bytes_max: usize,
+    ) -> BoxFuture<'_, Result<(StatusCode, Bytes), String>> {
+        let (url, https) = (format!("{}{path}", self.url), self.https.clone().with_answer_max(bytes_max));
+        Box::pin(async move {
+            let answer = https.post(&url, body, Duration::MAX).await.map_err(|error| error.to_string())?;
+            Ok((answer.status, answer.body))
+        })
+    }
+
     /// The URL of the server.
     pub fn server(&self) -> &str {
         &self.url
@@ -47,6 +80,18 @@ impl Client {
             let url = format!("{}{}", self.url, request.uri());
             *request.uri_mut() = url.parse().map_err(|error| format!("{url}: {error}"))?;
             self.https.stream(request).await.map_err(|error| format!("{}: {error}", self.url))
+        })
+    }
+
+    /// Like [`Self::stream`] for a body that is produced while it is sent.
+    pub fn upload(
+        &self,
+        mut request: Request<UnsyncBoxBody<Bytes, std::io::Error>>,
+    ) -> BoxFuture<'_, Result<Response<Incoming>, String>> {
+        Box::pin(async move {
+            let url = format!("{}{}", self.url, request.uri());
+            *request.uri_mut() = url.parse().map_err(|error| format!("{url}: {error}"))?;
+            self.https.upload(request).await.map_err(|error| format!("{}: {error}", self.url))
         })
     }
 

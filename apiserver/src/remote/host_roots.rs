@@ -1,18 +1,60 @@
-//! The certificate authorities that the operating system of this host trusts.
+//! The certificate authorities that this host trusts.
+//!
+//! Upstream: `crypto/x509`.
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use std::ffi::OsString;
+use std::path::PathBuf;
 
-/// Files with the authorities that the host trusts, by distribution.
-const HOST_ROOTS: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
+/// The bundle of the operating system, by distribution.
+const BUNDLES: &str = "/etc/ssl/certs/ca-certificates.crt:/etc/pki/tls/certs/ca-bundle.crt:/etc/ssl/ca-bundle.pem:\
+                       /etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem:/etc/ssl/cert.pem";
+/// Containers get further authorities as files in these folders.
+const FOLDERS: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 
-/// Returns the certificates in the first of these files that can be read.
+/// Returns the certificates of the bundle and of the folders, which `SSL_CERT_FILE` and `SSL_CERT_DIR` replace.
 pub(super) fn read() -> Vec<CertificateDer<'static>> {
-    let pem = HOST_ROOTS.iter().find_map(|path| std::fs::read(path).ok()).unwrap_or_default();
-    CertificateDer::pem_slice_iter(&pem).flatten().collect()
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    read_from(
+        variable("SSL_CERT_FILE").map(PathBuf::from),
+        &variable("SSL_CERT_DIR").unwrap_or(FOLDERS.into()),
+    )
+}
+
+fn read_from(bundle: Option<PathBuf>, folders: &OsString) -> Vec<CertificateDer<'static>> {
+    let bundle = bundle.or_else(|| std::env::split_paths(BUNDLES).find(|path| path.is_file()));
+    let entries = std::env::split_paths(folders).filter_map(|folder| folder.read_dir().ok()).flatten();
+    // Most entries are links to the same files.
+    let files = entries.flatten().map(|entry| entry.path()).chain(bundle);
+    let files = std::collections::BTreeSet::from_iter(files.filter_map(|path| path.canonicalize().ok()));
+    let mut roots = Vec::new();
+    for pem in files.iter().filter(|path| path.is_file()).filter_map(|path| std::fs::read(path).ok()) {
+        roots.extend(CertificateDer::pem_slice_iter(&pem).flatten());
+    }
+    roots.sort_unstable_by(|left, right| left[..].cmp(&right[..]));
+    roots.dedup();
+    roots
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bundle_and_all_files_of_the_folders_count_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        std::fs::create_dir_all(path("more/below")).unwrap();
+        for (name, content) in
+            [("bundle", "AQ=="), ("more/same", "AQ=="), ("more/own", "Ag=="), ("other", "Aw==")]
+        {
+            let pem = format!("-----BEGIN CERTIFICATE-----\n{content}\n-----END CERTIFICATE-----\n");
+            std::fs::write(path(name), pem).unwrap();
+        }
+        let folders = std::env::join_paths([path("missing"), path("more")]).unwrap();
+        let found =
+            |bundle| Vec::from_iter(read_from(Some(path(bundle)), &folders).iter().map(|root| root[0]));
+        assert_eq!([found("bundle"), found("other")], [vec![1, 2], vec![1, 2, 3]]);
+    }
 }

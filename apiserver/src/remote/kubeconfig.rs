@@ -4,17 +4,22 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/webhook`.
 
-use super::https::{Credential, Https, HttpsError};
+use super::credential::{self, Credential};
+use super::https::{Https, HttpsError};
+use super::proxy::Route;
+use super::url;
 use crate::config_files::{AdmissionFile, FileError, read_yaml};
 use access::text_file;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use http::header::InvalidHeaderValue;
 use schema::Tree;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 /// Fields of a cluster and of a user that are not supported.
-const UNSUPPORTED_OF_CLUSTER: [&str; 2] = ["insecure-skip-tls-verify", "proxy-url"];
+const UNSUPPORTED_OF_CLUSTER: [&str; 1] = ["insecure-skip-tls-verify"];
 const UNSUPPORTED_OF_USER: [&str; 6] =
     ["exec", "auth-provider", "as", "as-uid", "as-groups", "as-user-extra"];
 
@@ -45,9 +50,21 @@ pub(crate) fn read(path: &Path) -> Result<Remote, FileError> {
     };
     let wrong = |error: HttpsError| content(error.to_string());
     let client = certificate.as_ref().map(|(chain, key)| (chain.as_str(), key.as_str()));
-    let https = Https::new(&roots, client).map_err(wrong)?;
-    let https = https.with_server_name(text(cluster.tree, "tls-server-name")).map_err(wrong)?;
-    Ok(Remote { url, https: https.with_credential(credential) })
+    let https = if url.starts_with("http://") { Https::plain() } else { Https::new(&roots, client) };
+    let mut https =
+        https.map_err(wrong)?.with_server_name(text(cluster.tree, "tls-server-name")).map_err(wrong)?;
+    match text(cluster.tree, "proxy-url") {
+        "" => {}
+        _ if url.starts_with("http://") => {
+            return Err(cluster.wrong("proxy-url", "needs a server with https://"));
+        }
+        proxy => {
+            let proxy =
+                proxy.parse().map_err(|why| cluster.wrong("proxy-url", &format!("is invalid: {why}")))?;
+            https = https.with_route(Route::Through(proxy));
+        }
+    }
+    Ok(Remote { url, https: https.with_credential(credential).keeping_connections() })
 }
 
 /// The credentials that a server presents to admission webhooks.
@@ -172,16 +189,20 @@ impl Entry<'_> {
         Ok(User { certificate: (!chain.is_empty()).then_some((chain, key)), credential })
     }
 
-    /// The address of the server. Credentials are sent there, so it has to use TLS.
+    /// The address of the server. Credentials are sent there, so it has to use TLS unless it is on this host.
     fn url(&self) -> Result<String, FileError> {
         let url = text(self.tree, "server");
-        let host = url.parse::<http::Uri>().ok().filter(|url| url.scheme_str() == Some("https"));
-        match host.and_then(|url| url.host().map(|host| !host.is_empty())) {
-            Some(true) => Ok(url.to_owned()),
-            _ => {
-                Err(self.wrong("server", &format!("is {url:?}, but must be a URL that starts with https://")))
-            }
+        let parsed = url.parse::<http::Uri>().unwrap_or_default();
+        let host = parsed.host().unwrap_or_default().trim_matches(['[', ']']);
+        let is_local =
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+        if (parsed.scheme_str() == Some("https") && !host.is_empty())
+            || (url.starts_with("http://") && is_local)
+        {
+            return Ok(url.to_owned());
         }
+        let shown = url::without_login(url);
+        Err(self.wrong("server", &format!("is {shown:?}, but must be a URL that starts with https://")))
     }
 
     /// PEM from the kubeconfig (`NAME-data`) or from another file (`NAME`).
@@ -204,19 +225,22 @@ impl Entry<'_> {
     fn credential(&self) -> Result<Option<Credential>, FileError> {
         let field = |name: &str| text(self.tree, name);
         let refused = |name: &'static str| {
-            move |error: HttpsError| self.wrong(name, &format!("cannot be used: {error}"))
+            move |error: InvalidHeaderValue| self.wrong(name, &format!("cannot be used: {error}"))
         };
         if !field("tokenFile").is_empty() {
             let path = self.file.beside(field("tokenFile"));
-            Credential::bearer(&text_file::read(&path)?).map_err(refused("tokenFile"))?;
+            credential::bearer(&text_file::read(&path)?).map_err(refused("tokenFile"))?;
             return Ok(Some(Credential::File(path)));
         }
         if !field("token").is_empty() {
-            return Credential::bearer(field("token")).map(Some).map_err(refused("token"));
+            return credential::bearer(field("token"))
+                .map(Credential::Header)
+                .map(Some)
+                .map_err(refused("token"));
         }
         if !field("username").is_empty() || !field("password").is_empty() {
-            let basic = Credential::basic(field("username"), field("password"));
-            return basic.map(Some).map_err(refused("username"));
+            let basic = credential::basic(field("username").as_bytes(), field("password").as_bytes());
+            return Ok(Some(Credential::Header(basic)));
         }
         Ok(None)
     }
@@ -287,6 +311,11 @@ mod tests {
         check(&json!({"server": "http://hook"}), &json!({}), &wrong_url("http://hook"));
         check(&json!({"server": "hook:443"}), &json!({}), &wrong_url("hook:443"));
         check(&json!({}), &json!({}), &wrong_url(""));
+        check(&json!({"server": "http://me:hidden@hook"}), &json!({}), &wrong_url("http://hook"));
+        check(&json!({"server": "http://[::1]:9765/k8s-audit"}), &json!({}), "");
+        let proxy = json!({"server": "https://hook", "proxy-url": "ftp://me:hidden@p"});
+        let why = "is invalid: the URL must begin with http://, https:// or socks5://";
+        check(&proxy, &json!({}), &format!("clusters[\"hook\"].cluster.proxy-url {why}"));
         let skip = json!({"server": "https://hook", "insecure-skip-tls-verify": true});
         check(&skip, &json!({}), "clusters[\"hook\"].cluster.insecure-skip-tls-verify is not supported");
         let certificate = json!({"client-certificate-data": STANDARD.encode("x")});

@@ -6,9 +6,9 @@
 mod agents;
 mod backend;
 mod client;
+mod credential;
 mod front_proxy;
 mod host_roots;
-pub(crate) mod http1;
 mod https;
 mod kubeconfig;
 pub(crate) mod proxy;
@@ -17,7 +17,7 @@ mod registered;
 pub(crate) mod services;
 mod slice_index;
 pub mod tunnel;
-mod url;
+pub(crate) mod url;
 mod webhook;
 
 pub(crate) use agents::Agents;
@@ -33,3 +33,6 @@ pub(crate) use registered::{AggregatedServer, ApiService, ApiServices, RemoteDis
 pub(crate) use services::Services;
 pub(crate) use slice_index::SliceIndex;
 pub(crate) use webhook::{Webhook, WebhookError, decode_review};
+
+/// How this program names itself to other servers.
+const USER_AGENT: &str = concat!("kontiki/", env!("CARGO_PKG_VERSION"));

@@ -14,6 +14,9 @@ use schema::Tree;
 use schema::go::quote;
 use std::sync::Arc;
 
+/// Number of endpoints that one call tries; that of upstream's checks of an aggregated server.
+const ATTEMPTS_MAX: usize = 5;
+
 /// The Services of the cluster.
 #[derive(Clone, Copy)]
 pub(crate) struct Services<'a> {
@@ -36,8 +39,8 @@ impl Services<'_> {
         let objects = Objects { codec: self.codec, catalog: self.catalog, view: &view };
         let service = objects.core("services", namespace, name)?;
         let has_pod = |port: &Tree| {
-            let ready = ready_endpoints(&objects, self.slices, &service, tree::str_at(port, "name"));
-            ready.iter().flatten().any(|endpoint| is_pod(&objects, namespace, endpoint))
+            let serving = serving_endpoints(&objects, self.slices, &service, tree::str_at(port, "name"));
+            serving.iter().any(|endpoint| is_pod(&objects, namespace, endpoint))
         };
         let is_inside = tree::str_at(&service, "spec.type") != "ExternalName"
             && (!tree::entries_at(&service, "spec.selector").is_empty()
@@ -47,6 +50,16 @@ impl Services<'_> {
 
     /// The address behind a port of a Service: its external name, or one of its endpoints.
     pub(crate) fn address(&self, namespace: &str, name: &str, port: i64) -> Result<(String, u16), String> {
+        self.addresses(namespace, name, port).map(|mut addresses| addresses.swap_remove(0))
+    }
+
+    /// The same with some further endpoints. The list is not empty.
+    pub(crate) fn addresses(
+        &self,
+        namespace: &str,
+        name: &str,
+        port: i64,
+    ) -> Result<Vec<(String, u16)>, String> {
         if let Some(why) = self.refusal(namespace, name) {
             return Err(why.to_owned());
         }
@@ -57,23 +70,30 @@ impl Services<'_> {
         let no_port = || format!("no service port {port} found for service {}", quote(name));
         if tree::str_at(&service, "spec.type") == "ExternalName" && self.reach == Reach::Anywhere {
             let number = u16::try_from(port).map_err(|_| no_port())?;
-            return Ok((tree::str_at(&service, "spec.externalName").to_owned(), number));
+            return Ok(vec![(tree::str_at(&service, "spec.externalName").to_owned(), number)]);
         }
         let mut ports = tree::list_at(&service, "spec.ports").iter();
         let found = ports.find(|own| tree::int_at(own, "port") == Some(port)).ok_or_else(no_port)?;
-        let mut ready =
-            ready_endpoints(&objects, self.slices, &service, tree::str_at(found, "name")).unwrap_or_default();
-        ready.retain(|endpoint| self.reach == Reach::Anywhere || is_pod(&objects, namespace, endpoint));
-        if ready.is_empty() {
+        let mut serving = serving_endpoints(&objects, self.slices, &service, tree::str_at(found, "name"));
+        serving.retain(|endpoint| self.reach == Reach::Anywhere || is_pod(&objects, namespace, endpoint));
+        if serving.is_empty() {
             return Err(format!("no endpoints available for service {}", quote(name)));
         }
-        let at = usize::try_from(self.seams.random.next() % ready.len() as u64).unwrap_or(0);
-        let Endpoint { host, port, target } = ready.swap_remove(at);
-        objects.simulation(namespace, tree::str_at(&target, "name")).map_or(Ok((host, port)), Err)
+        let at = usize::try_from(self.seams.random.next() % serving.len() as u64).unwrap_or(0);
+        serving.rotate_left(at);
+        serving.truncate(ATTEMPTS_MAX);
+        let simulation =
+            |endpoint: &Endpoint| objects.simulation(namespace, tree::str_at(&endpoint.target, "name"));
+        let refusal = simulation(&serving[0]);
+        serving.retain(|endpoint| simulation(endpoint).is_none());
+        match refusal.filter(|_| serving.is_empty()) {
+            Some(why) => Err(why),
+            None => Ok(serving.into_iter().map(|endpoint| (endpoint.host, endpoint.port)).collect()),
+        }
     }
 }
 
-/// A ready endpoint with one of its ports.
+/// An endpoint with one of its ports.
 pub(crate) struct Endpoint {
     pub(crate) host: String,
     pub(crate) port: u16,
@@ -89,6 +109,37 @@ pub(crate) fn ready_endpoints(
     service: &Tree,
     port_name: &str,
 ) -> Option<Vec<Endpoint>> {
+    endpoints(objects, slices, service, port_name, is_ready)
+}
+
+/// The endpoints that the cluster IP leads to, through which upstream connects: the ready ones, or else those that still serve
+/// while they terminate.
+fn serving_endpoints(
+    objects: &Objects<'_>,
+    slices: &SliceIndex,
+    service: &Tree,
+    port_name: &str,
+) -> Vec<Endpoint> {
+    let ready = ready_endpoints(objects, slices, service, port_name).filter(|ready| !ready.is_empty());
+    ready.or_else(|| endpoints(objects, slices, service, port_name, is_draining)).unwrap_or_default()
+}
+
+/// An endpoint without the condition counts as ready.
+fn is_ready(endpoint: &Tree) -> bool {
+    endpoint["conditions"]["ready"] != false
+}
+
+fn is_draining(endpoint: &Tree) -> bool {
+    endpoint["conditions"]["terminating"] == true && endpoint["conditions"]["serving"] != false
+}
+
+fn endpoints(
+    objects: &Objects<'_>,
+    slices: &SliceIndex,
+    service: &Tree,
+    port_name: &str,
+    is_wanted: fn(&Tree) -> bool,
+) -> Option<Vec<Endpoint>> {
     let [namespace, name, uid] =
         ["metadata.namespace", "metadata.name", "metadata.uid"].map(|path| tree::str_at(service, path));
     let kind = objects.catalog.find("discovery.k8s.io", "v1", "endpointslices")?;
@@ -97,8 +148,8 @@ pub(crate) fn ready_endpoints(
         let slices = entries.iter().filter_map(|entry| objects.codec.tree(kind, entry, entry.revision).ok());
         let (first, others): (Vec<Tree>, Vec<Tree>) =
             slices.partition(|slice| slice["addressType"] == family);
-        let ready = of_slices(&first, port_name);
-        if ready.is_empty() { of_slices(&others, port_name) } else { ready }
+        let ready = of_slices(&first, port_name, is_wanted);
+        if ready.is_empty() { of_slices(&others, port_name, is_wanted) } else { ready }
     };
     // The slices of the controller are tried first, because the index of owners needs no lock.
     let owned: Vec<_> =
@@ -127,14 +178,13 @@ pub(crate) fn is_pod(objects: &Objects<'_>, namespace: &str, endpoint: &Endpoint
     })
 }
 
-/// An endpoint without the condition counts as ready.
-fn of_slices(slices: &[Tree], port_name: &str) -> Vec<Endpoint> {
+fn of_slices(slices: &[Tree], port_name: &str, is_wanted: fn(&Tree) -> bool) -> Vec<Endpoint> {
     let mut ready = Vec::new();
     for slice in slices {
         let Some(port) = number_of(slice, port_name) else { continue };
         for endpoint in tree::list_at(slice, "endpoints") {
             if let Some(host) = endpoint["addresses"][0].as_str()
-                && tree::bool_at(endpoint, "conditions.ready") != Some(false)
+                && is_wanted(endpoint)
             {
                 ready.push(Endpoint { host: host.to_owned(), port, target: endpoint["targetRef"].clone() });
             }
@@ -188,7 +238,7 @@ mod tests {
                 {"addresses": ["10.0.0.4"], "conditions": {"ready": true}},
             ]}),
         ];
-        assert_eq!(shown(of_slices(&slices, "web")), ["10.0.0.2:8443", "10.0.0.4:8443"]);
-        assert!(of_slices(&slices, "other").is_empty());
+        assert_eq!(shown(of_slices(&slices, "web", is_ready)), ["10.0.0.2:8443", "10.0.0.4:8443"]);
+        assert!(of_slices(&slices, "other", is_ready).is_empty());
     }
 }

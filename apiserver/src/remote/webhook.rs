@@ -3,8 +3,9 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/webhook`.
 
-use super::https::{Https, HttpsError};
+use super::https::{Https, HttpsError, HttpsResponse, RETRIES_MAX};
 use super::kubeconfig::{User, Users};
+use super::proxy::Route;
 use super::services::Services;
 use super::url;
 use base64::Engine as _;
@@ -18,8 +19,8 @@ use schema::{Tree, decode};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// Number of times that a request is repeated because its answer asks for it, as upstream.
-const RETRIES_MAX: usize = 10;
+/// The name by which webhooks and their logs know upstream's server.
+const USER_AGENT: &str = "kube-apiserver-admission";
 
 /// Why a webhook gave no answer.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -124,12 +125,7 @@ impl Webhook {
         let attempts = async {
             let mut retries = 0;
             loop {
-                let address = self.address(services).map_err(|why| failed(&why))?;
-                let answer = match https.post_to(address, &url, review.clone(), timeout).await {
-                    Ok(answer) => answer,
-                    Err(HttpsError::TimedOut(_)) => return Err(late()),
-                    Err(error) => return Err(failed(&error)),
-                };
+                let answer = self.ask(services, https, &url, &review).await.map_err(|why| failed(&why))?;
                 let Some(pause) = answer.retry_after.filter(|_| retries < RETRIES_MAX) else {
                     return Ok(answer);
                 };
@@ -149,19 +145,39 @@ impl Webhook {
         let client = self.user.certificate.as_ref().map(|(chain, key)| (chain.as_str(), key.as_str()));
         let https = Https::new(&self.authorities, client).map_err(failed)?;
         let https = https.with_credential(self.user.credential.clone());
-        let https = https.keeping_connections().with_answer_max(self.answer_max);
+        let https = https.keeping_connections().with_answer_max(self.answer_max).with_user_agent(USER_AGENT);
         match &self.place {
             Destination::Url(_) => Ok(https),
-            Destination::Service { namespace, name, .. } => {
-                https.direct().with_server_name(&format!("{name}.{namespace}.svc")).map_err(failed)
-            }
+            Destination::Service { namespace, name, .. } => https
+                .with_route(Route::Direct)
+                .with_server_name(&format!("{name}.{namespace}.svc"))
+                .map_err(failed),
         }
     }
 
-    /// The address of an endpoint of the Service; `None` for the host of the URL.
-    fn address(&self, services: Services<'_>) -> Result<Option<(String, u16)>, String> {
-        let Destination::Service { namespace, name, port, .. } = &self.place else { return Ok(None) };
-        services.address(namespace, name, *port).map(Some)
+    /// An endpoint that accepts no connection is left for another one. Upstream rarely meets such an endpoint, because it keeps
+    /// its connection to the cluster IP instead of choosing an endpoint for each call.
+    async fn ask(
+        &self,
+        services: Services<'_>,
+        https: &Https,
+        url: &str,
+        review: &Bytes,
+    ) -> Result<HttpsResponse, String> {
+        let addresses = match &self.place {
+            Destination::Url(_) => vec![None],
+            Destination::Service { namespace, name, port, .. } => {
+                services.addresses(namespace, name, *port)?.into_iter().map(Some).collect()
+            }
+        };
+        let mut failure = String::new();
+        for address in addresses {
+            match https.post_review(address, url, review.clone()).await {
+                Err(HttpsError::Dial(why)) => failure = why,
+                outcome => return outcome.map_err(|error| error.to_string()),
+            }
+        }
+        Err(failure)
     }
 }
 

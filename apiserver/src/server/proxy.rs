@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-pub use crate::remote::proxy::{LOCAL, Proxy, is_direct};
+pub use crate::remote::proxy::{LOCAL, Proxy, Route, is_direct, variable};
 
 /// How long a list of the nodes is used. It is made only when a connection is opened that may need the proxy.
 const LIST_AGE_MAX: Duration = Duration::from_secs(5);

@@ -296,7 +296,7 @@ fn extender(field: &Field<'_>, connect: &Connect, ignored: &mut Vec<String>) -> 
     }
     let verb = |name: &str| field.get(name).or(String::new());
     Ok(Extender {
-        url: field.get("urlPrefix").required()?,
+        url: without_login(field.get("urlPrefix").required()?),
         transport: connect(field.tree).map_err(|why| field.wrong(&why))?,
         filter: verb("filterVerb")?,
         prioritize: verb("prioritizeVerb")?,
@@ -308,6 +308,15 @@ fn extender(field: &Field<'_>, connect: &Connect, ignored: &mut Vec<String>) -> 
         is_ignorable: field.get("ignorable").or(false)?,
         resources,
     })
+}
+
+/// The URL of an extender appears in the events and conditions of pods.
+fn without_login(mut url: String) -> String {
+    let start = url.find("://").map_or(0, |at| at + "://".len());
+    if let Some(length) = url[start..].split('/').next().and_then(|authority| authority.rfind('@')) {
+        url.replace_range(start..=start + length, "");
+    }
+    url
 }
 
 /// A part of the file with its path. It is null if the file does not have it.

@@ -23,8 +23,8 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 pub struct HttpProxy {
     /// As in `HTTPS_PROXY`.
     pub url: String,
-    /// As in `NO_PROXY`.
-    pub exceptions: String,
+    /// Whether a host with its port is reached without it. The library does not read `NO_PROXY` as Go does.
+    pub is_direct: fn(&str, u16) -> bool,
 }
 
 /// The connections of one order.
@@ -45,10 +45,13 @@ impl Transport {
                 "the ConfigMap kube-system/acme-authority needs certificates in PEM in its key ca.crt",
             )?);
         }
-        if let Some(HttpProxy { url, exceptions }) = proxy {
+        if let Some(HttpProxy { url, is_direct }) = proxy.cloned() {
             // The error could show the password in the URL.
-            let proxy = reqwest::Proxy::https(url).map_err(|_| "HTTPS_PROXY of the leader is not a URL")?;
-            builder = builder.proxy(proxy.no_proxy(reqwest::NoProxy::from_string(exceptions)));
+            reqwest::Proxy::https(&url).map_err(|_| "HTTPS_PROXY of the leader is not a URL")?;
+            builder = builder.proxy(reqwest::Proxy::custom(move |target| {
+                let port = target.port_or_known_default().unwrap_or_default();
+                (!is_direct(target.host_str().unwrap_or_default(), port)).then(|| url.clone())
+            }));
         }
         Ok(Self { client: builder.build().map_err(|error| causes(&error))?, retry: Arc::default() })
     }

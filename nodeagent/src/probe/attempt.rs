@@ -9,7 +9,6 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Probe, TCPSocketAction};
 use prost::Message;
 use proto::health::{HealthCheckRequest, HealthCheckResponse};
-use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 
 use super::http::{self, HttpError, HttpRequest, Purpose};
@@ -107,7 +106,7 @@ impl ProbedContainer {
         };
         let host = action.host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| self.pod_ip.clone());
         let shown = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        match tokio::time::timeout(timeout, TcpStream::connect((host, port))).await {
+        match tokio::time::timeout(timeout, dialer::connect((host, port))).await {
             Ok(Ok(_)) => ProbeResult::Success,
             Ok(Err(error)) => ProbeResult::Failure(format!("dial tcp {shown}: {}", http::dial_error(&error))),
             Err(_) => ProbeResult::Failure(format!("dial tcp {shown}: i/o timeout")),

@@ -16,7 +16,6 @@ use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -138,8 +137,10 @@ pub async fn get(target: &HttpRequest, timeout: Duration) -> Result<HttpResponse
     for _ in 0..REDIRECTS_MAX {
         let (response, _connection) = response(&target, deadline).await?;
         let status = response.status().as_u16();
-        let location = response.headers().get("location").and_then(|value| value.to_str().ok());
-        match location.and_then(|location| location::resolve(&target, location)) {
+        let location = response.headers().get("location").filter(|value| !value.is_empty());
+        match location
+            .and_then(|value| location::resolve(&target, &String::from_utf8_lossy(value.as_bytes())))
+        {
             Some(next) if matches!(status, 301 | 302 | 303 | 307 | 308) => target = next,
             _ => {
                 let body = tokio::time::timeout_at(deadline, read(response.into_body())).await;
@@ -166,14 +167,14 @@ async fn response(target: &HttpRequest, deadline: Instant) -> Result<Exchange, H
 
 async fn get_once(target: &HttpRequest) -> Result<Exchange, SendError> {
     let authority = target.authority();
-    let stream = TcpStream::connect((target.host.as_str(), target.port))
+    let stream = dialer::connect((target.host.as_str(), target.port))
         .await
         .map_err(|error| SendError::Dial { authority, error })?;
     if target.https {
         let name = ServerName::try_from(target.host.clone()).map_err(SendError::ServerName)?;
         let connector = tokio_rustls::TlsConnector::from(trusting());
         let stream = connector.connect(name, stream).await.map_err(tls_error)?;
-        exchange(target, stream).await
+        exchange(target, dialer::AbruptEnd(stream)).await
     } else {
         exchange(target, stream).await
     }
@@ -202,12 +203,8 @@ async fn exchange<S>(target: &HttpRequest, stream: S) -> Result<Exchange, SendEr
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
-        // Some small servers compare the names of headers literally.
-        .title_case_headers(true)
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(SendError::Protocol)?;
+    let (mut sender, connection) =
+        dialer::http1().handshake(TokioIo::new(stream)).await.map_err(SendError::Protocol)?;
     let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
     let response = sender.send_request(request(target).map_err(SendError::InvalidRequest)?).await;
     let response = response.map_err(|error| match error.is_incomplete_message() {
@@ -370,6 +367,23 @@ mod tests {
         let (port, _) = serve(vec![moved("/"); 10]).await;
         let error = format!("Get \"http://127.0.0.1:{port}/\": stopped after 10 redirects");
         assert_eq!(get(&target(port, &[]), LIMIT).await, Err(HttpError::Request(error)));
+    }
+
+    /// Go's client accepts all of these. Each row has the first response, and the status that the probe gets.
+    #[tokio::test]
+    async fn unusual_responses_are_read_as_by_go() {
+        for (head, expected) in [
+            (format!("200 OK\r\n{}", "Set-Cookie: a\r\n".repeat(500)), 200),
+            ("200 OK\r\nFolded: a\r\n b\r\nSpaced : c\r\n".to_owned(), 200),
+            ("302 Found\r\nLocation: \r\n".to_owned(), 302),
+            ("302 Found\r\nLocation: /\u{e4}\r\n".to_owned(), 500),
+        ] {
+            let (port, server) =
+                serve(vec![format!("HTTP/1.1 {head}\r\n"), with_body("500 Error", "")]).await;
+            let answer = get(&target(port, &[]), LIMIT).await;
+            assert_eq!(answer.map(|answer| answer.status), Ok(expected), "{head:.40}");
+            server.abort();
+        }
     }
 
     #[tokio::test]

@@ -13,7 +13,6 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use jiff::{SignedDuration, Timestamp, Unit};
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tower::BoxError;
 
@@ -103,7 +102,7 @@ fn certain(asked: Timestamp, date: Timestamp, answered: Timestamp) -> SignedDura
 }
 
 async fn date(server: &str) -> Result<Timestamp, BoxError> {
-    let tcp = TcpStream::connect(server).await?;
+    let tcp = dialer::connect(server).await?;
     let name = ServerName::try_from(SERVER_NAME)?;
     // The validity of a certificate depends on the clock that is in question. The request contains no secret.
     let tls = TlsConnector::from(Arc::new(unverified(None)?)).connect(name, tcp).await?;

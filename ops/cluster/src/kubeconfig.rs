@@ -11,12 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::text_file;
+use apiserver::proxy::Route;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Code, Failure, with_causes};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, header};
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Bytes, Incoming};
 use json_tree::{Value, json};
@@ -31,6 +33,8 @@ pub const COMMAND: &str = concat!("kontiki/", env!("CARGO_PKG_VERSION"));
 /// Somewhat longer than a server takes to give up.
 pub const ANSWER_MAX: Duration = Duration::from_secs(70);
 const ANSWER_BYTES_MAX: usize = 1 << 30;
+/// How long a command repeats a request that the server has refused with 429: the ten pauses of kubectl.
+const BUSY_MAX: Duration = Duration::from_secs(10);
 
 /// A server, and the user as whom it is asked. Clones share the connections and the credentials.
 #[derive(Clone)]
@@ -107,6 +111,7 @@ impl Remote {
         let cluster = cluster.and_then(|one| one.cluster.as_mut());
         let cluster = cluster.ok_or_else(|| missing("cluster", &context.cluster))?;
         let (url, authority) = prepare_cluster(cluster, overrides.server)?;
+        let route = route(cluster)?;
         let mut token_file = None;
         if let Some(user) = context.user.as_deref().filter(|user| !user.is_empty()) {
             let found = file.auth_infos.iter_mut().find(|one| one.name == user);
@@ -121,7 +126,8 @@ impl Remote {
             (config.auth_info.exec, config.auth_info.auth_provider) = (None, None);
         }
         let impersonation = Some(config.extra_headers_layer().map_err(|error| first_line(&error))?);
-        let [transport, anonymous] = transports(&url, &authority, &mut config)?;
+        let [transport, anonymous] =
+            transports(&url, &authority, &mut config)?.map(|client| client.with_route(route.clone()));
         Ok(Self {
             namespace: context.namespace.filter(|name| !name.is_empty()).unwrap_or("default".to_owned()),
             authority,
@@ -159,7 +165,8 @@ impl Remote {
 
     /// Sends a request, and returns when the answer begins.
     pub fn send(&self, request: Request<Body>, user_agent: &'static str) -> ResponseFuture {
-        let (sending, server) = (self.send_unlimited(request, user_agent), self.server().to_owned());
+        let (sending, server) =
+            (self.send_unlimited(request, user_agent, transmit), self.server().to_owned());
         Box::pin(async move {
             match tokio::time::timeout(ANSWER_MAX, sending).await {
                 Ok(answer) => answer,
@@ -177,8 +184,41 @@ impl Remote {
         request: Request<Body>,
         within: Option<Duration>,
     ) -> Result<Response<Bytes>, Failure> {
+        self.read_answer(self.clone().send_until_accepted(request).boxed(), within).await
+    }
+
+    /// As [`Self::ask`] without a time limit, for a body that is produced while it is sent.
+    ///
+    /// # Errors
+    /// The server does not answer, or the body fails.
+    pub async fn upload(&self, request: Request<StreamedBody>) -> Result<Response<Bytes>, Failure> {
+        let transmit = |transport: apiserver::Client, request| -> ResponseFuture {
+            Box::pin(async move { Ok(transport.upload(request).await?) })
+        };
+        self.read_answer(self.send_unlimited(request, COMMAND, transmit), None).await
+    }
+
+    /// A server that answers 429 has not executed the request, and says when to send it again.
+    async fn send_until_accepted(self, request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
+        let ((head, body), began) = (request.into_parts(), tokio::time::Instant::now());
+        let body = body.collect().await?.to_bytes();
+        loop {
+            let request = Request::from_parts(head.clone(), Body::from(body.clone()));
+            let answer = self.send_unlimited(request, COMMAND, transmit).await?;
+            match pause_after(&answer).filter(|pause| began.elapsed() + *pause < BUSY_MAX) {
+                Some(pause) => tokio::time::sleep(pause).await,
+                None => return Ok(answer),
+            }
+        }
+    }
+
+    async fn read_answer(
+        &self,
+        sending: ResponseFuture,
+        within: Option<Duration>,
+    ) -> Result<Response<Bytes>, Failure> {
         let asking = async {
-            let (head, body) = self.send_unlimited(request, COMMAND).await?.into_parts();
+            let (head, body) = sending.await?.into_parts();
             let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?;
             Ok::<_, BoxError>(Response::from_parts(head, body.to_bytes()))
         };
@@ -195,7 +235,12 @@ impl Remote {
             .fix("see `kontiki status` on a server"))
     }
 
-    fn send_unlimited(&self, mut request: Request<Body>, user_agent: &'static str) -> ResponseFuture {
+    fn send_unlimited<B: hyper::body::Body + Send + 'static>(
+        &self,
+        mut request: Request<B>,
+        user_agent: &'static str,
+        transmit: fn(apiserver::Client, Request<B>) -> ResponseFuture,
+    ) -> ResponseFuture {
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static(user_agent));
         if let Some(path) = &self.user.token_file {
             match bearer(path) {
@@ -212,6 +257,8 @@ impl Remote {
     }
 }
 
+/// The body of an upload.
+pub type StreamedBody = UnsyncBoxBody<Bytes, std::io::Error>;
 /// An answer that has not begun yet.
 pub type ResponseFuture = BoxFuture<'static, Result<Response<Incoming>, BoxError>>;
 
@@ -221,6 +268,11 @@ fn transmit(transport: apiserver::Client, request: Request<Body>) -> ResponseFut
         let body = body.collect().await?.to_bytes();
         Ok(transport.stream(Request::from_parts(head, body)).await?)
     })
+}
+
+fn pause_after(answer: &Response<Incoming>) -> Option<Duration> {
+    let seconds = answer.headers().get(header::RETRY_AFTER).filter(|_| answer.status() == 429)?;
+    Some(Duration::from_secs(seconds.to_str().ok()?.parse::<u16>().ok()?.max(1).into()))
 }
 
 /// The connections with and without the certificate of the user.
@@ -246,15 +298,20 @@ fn transports(
     Ok([apiserver::Client::new(url, name, tls)?, apiserver::Client::new(url, name, anonymous)?])
 }
 
+/// The way to the server. The field is removed, because the crate knows fewer forms of it.
+fn route(cluster: &mut Cluster) -> Result<Route, String> {
+    match cluster.proxy_url.take().filter(|url| !url.is_empty()) {
+        Some(url) => url.parse().map(Route::Through).map_err(|why| format!("proxy-url is invalid: {why}")),
+        None => Ok(Route::of_environment()),
+    }
+}
+
 /// Checks a cluster, and returns its URL and its authorities.
 fn prepare_cluster(cluster: &mut Cluster, server: Option<&str>) -> Result<(String, String), String> {
     let url = server.or(cluster.server.as_deref()).unwrap_or_default().to_owned();
     // Credentials are sent there.
     if !url.starts_with("https://") {
         return Err(format!("server is {url:?}, but must be a URL that starts with https://"));
-    }
-    if cluster.proxy_url.as_ref().is_some_and(|proxy| !proxy.is_empty()) {
-        return Err("proxy-url is not supported".to_owned());
     }
     let authority = material(&json!(cluster), "certificate-authority")?;
     if authority.is_some() && cluster.insecure_skip_tls_verify == Some(true) {

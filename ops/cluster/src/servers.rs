@@ -204,8 +204,7 @@ impl Servers {
     async fn dial(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
         let tls = self.tls.read().expect("no panic while the lock is held").clone();
         let dialing = async {
-            let tcp = TcpStream::connect(address).await?;
-            tcp.set_nodelay(true)?;
+            let tcp = dialer::connect(address).await?;
             tls.connect(ServerName::try_from(SERVER_NAME).expect("a valid name"), tcp).await
         };
         match tokio::time::timeout(CONNECT_MAX, dialing).await {

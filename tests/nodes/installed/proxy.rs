@@ -81,6 +81,37 @@ fn an_upgraded_server_uses_the_proxy_only_with_consent() -> Result<()> {
     assert!(asked == "destination" && log.contains("KONTIKI_USE_PROXY=true"), "{asked}: {log}");
     assert_eq!(serve(dir, &[("KONTIKI_USE_PROXY", "true"), ("no_proxy", "0.0.0.0/8")])?.0, "destination");
     assert_eq!(serve(dir, &[])?.0, "proxy");
+    // Versions that ignored SOCKS have left the file empty.
+    std::fs::write(dir.join("data/server/follows-proxy"), "")?;
+    let (asked, log) = serve(dir, &[("HTTPS_PROXY", "socks5://127.0.0.1:0")])?;
+    assert!(asked == "destination" && log.contains("KONTIKI_USE_PROXY=true"), "{asked}: {log}");
+    Ok(())
+}
+
+#[test]
+fn commands_use_the_proxy_of_their_kubeconfig_or_prefer_that_of_the_environment() -> Result<()> {
+    for (host, has_own, exceptions, expected) in [
+        ("0.0.0.0", false, "", &["proxy", "destination"][..]),
+        ("0.0.0.0", false, "0.0.0.0:PORT", &["destination"]),
+        ("127.0.0.1", false, "", &["destination"]),
+        ("127.0.0.1", true, "*", &["proxy"]),
+    ] {
+        let (outside, file) = (Outside::start()?, tempfile::NamedTempFile::new()?);
+        let proxy = has_own.then(|| format!("http://me:hidden@127.0.0.1:{}", outside.proxy));
+        let cluster =
+            json!({"server": format!("https://{host}:{}", outside.destination), "proxy-url": proxy});
+        let kubeconfig = json!({"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}],
+            "clusters": [{"name": "c", "cluster": cluster}]});
+        std::fs::write(file.path(), kubeconfig.to_string())?;
+        let mut command = outside
+            .command(&[("NO_PROXY", &exceptions.replace("PORT", &outside.destination.to_string()))])?;
+        let output = command.args(["config", "get", "--kubeconfig"]).arg(file.path()).output()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let mut asked = Vec::from_iter(outside.asked.try_iter());
+        asked.dedup();
+        assert_eq!(asked, expected, "{host} with {exceptions:?}: {errors}");
+        assert!(!errors.contains("hidden"), "{errors}");
+    }
     Ok(())
 }
 

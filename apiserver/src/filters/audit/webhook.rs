@@ -65,8 +65,7 @@ struct Batch {
 
 impl Webhook {
     pub(super) fn new(settings: AuditWebhook) -> Result<Self, FileError> {
-        let mut remote = remote::read(&settings.kubeconfig)?;
-        remote.https = remote.https.keeping_connections();
+        let remote = remote::read(&settings.kubeconfig)?;
         Ok(Self {
             settings,
             remote,

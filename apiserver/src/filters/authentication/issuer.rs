@@ -4,12 +4,16 @@
 //!
 //! Upstream: `k8s.io/apiserver/plugin/pkg/authenticator/token/oidc`.
 
-use crate::remote::{Https, HttpsError};
+mod distributed;
+
+use crate::remote::{Https, HttpsError, url};
 use access::UserInfo;
 use access::authn::configuration::JwtConfiguration;
 use access::authn::jwt::{JwtAuthenticator, JwtError, KeySet};
 use arc_swap::ArcSwapOption;
+use distributed::DistributedClaims;
 use jiff::Timestamp;
+use schema::Tree;
 use serde::Deserialize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -50,7 +54,14 @@ pub(crate) struct Issuer {
     pub(super) https: Https,
     /// The URLs for authorization and for tokens, from the discovery document.
     pub(super) endpoints: OnceLock<[String; 2]>,
-    keys: ArcSwapOption<KeySet>,
+    keys: Keys,
+    distributed: DistributedClaims,
+}
+
+/// The published keys of an issuer.
+struct Keys {
+    https: Https,
+    current: ArcSwapOption<KeySet>,
     /// URL of the keys and time of the last fetch. The lock allows one fetch at a time.
     source: Mutex<Option<KeySource>>,
 }
@@ -67,10 +78,10 @@ impl Issuer {
         let authenticator = JwtAuthenticator::new(configuration);
         Ok(Self {
             authenticator,
+            keys: Keys::new(https.clone()),
             https,
             endpoints: OnceLock::new(),
-            keys: ArcSwapOption::empty(),
-            source: Mutex::new(None),
+            distributed: DistributedClaims::new(),
         })
     }
 
@@ -101,11 +112,22 @@ impl Issuer {
 
     /// The user of a token from this issuer.
     pub(crate) async fn user(&self, token: &str, now: Timestamp) -> Result<UserInfo, JwtError> {
-        let keys = self.keys.load_full().ok_or(JwtError::NotInitialized)?;
-        match self.authenticator.user(token, &keys, now) {
+        let mut claims = self.claims(&self.keys, token, now).await?;
+        if let Some(source) = self.authenticator.source_of_groups(&claims) {
+            let subject = claims["sub"].as_str().unwrap_or_default();
+            let groups = Box::pin(self.distributed_claim((token, subject), &source, now)).await?;
+            claims[source.claim.as_str()] = groups;
+        }
+        self.authenticator.user_of(claims)
+    }
+
+    /// The claims of a token that one of these keys has signed for the audiences of this issuer.
+    async fn claims(&self, keys: &Keys, token: &str, now: Timestamp) -> Result<Tree, JwtError> {
+        let known = keys.current.load_full().ok_or(JwtError::NotInitialized)?;
+        match self.authenticator.claims(token, &known, now) {
             Err(JwtError::Signature) => {
-                let fresh = self.refetch(&keys).await.ok_or(JwtError::Signature)?;
-                self.authenticator.user(token, &fresh, now)
+                let fresh = keys.refetch(&known).await.ok_or(JwtError::Signature)?;
+                self.authenticator.claims(token, &fresh, now)
             }
             outcome => outcome,
         }
@@ -114,27 +136,37 @@ impl Issuer {
     async fn discover(&self) -> Result<(), FetchError> {
         let issuer = &self.authenticator.configuration().issuer;
         let elsewhere = issuer.discovery_url.clone().filter(|url| !url.is_empty());
-        let url = elsewhere.unwrap_or_else(|| format!("{}{WELL_KNOWN}", issuer.url.trim_end_matches('/')));
+        let endpoints = self.keys.discover(&issuer.url, elsewhere).await?;
+        self.endpoints.get_or_init(|| endpoints);
+        Ok(())
+    }
+}
+
+impl Keys {
+    fn new(https: Https) -> Self {
+        Self { https, current: ArcSwapOption::empty(), source: Mutex::new(None) }
+    }
+
+    /// Fetches the first keys. Returns the URLs for authorization and for tokens.
+    async fn discover(&self, issuer: &str, elsewhere: Option<String>) -> Result<[String; 2], FetchError> {
+        let url = elsewhere.unwrap_or_else(|| format!("{}{WELL_KNOWN}", issuer.trim_end_matches('/')));
         let bytes = self.read(&url).await?;
         let found: Discovery = serde_json::from_slice(&bytes)
             .map_err(|error| FetchError::Document { url, why: error.to_string() })?;
-        if found.issuer != issuer.url {
-            return Err(FetchError::OtherIssuer { expected: issuer.url.clone(), got: found.issuer });
+        if found.issuer != issuer {
+            return Err(FetchError::OtherIssuer { expected: issuer.to_owned(), got: found.issuer });
         }
         let mut source = self.source.lock().await;
         self.fetch(&found.jwks_uri).await?;
-        self.endpoints.get_or_init(|| {
-            [found.authorization_endpoint, found.token_endpoint].map(Option::unwrap_or_default)
-        });
         *source = Some(KeySource { url: found.jwks_uri, fetched: Instant::now() });
-        Ok(())
+        Ok([found.authorization_endpoint, found.token_endpoint].map(Option::unwrap_or_default))
     }
 
     /// Fetches newer keys than `known`, if the issuer may be asked now.
     async fn refetch(&self, known: &Arc<KeySet>) -> Option<Arc<KeySet>> {
         let mut source = self.source.lock().await;
         // Another request fetched them while this one waited for the lock.
-        let newer = self.keys.load_full().filter(|keys| !Arc::ptr_eq(keys, known));
+        let newer = self.current.load_full().filter(|keys| !Arc::ptr_eq(keys, known));
         let source = source.as_mut().filter(|_| newer.is_none());
         let Some(source) = source.filter(|source| source.fetched.elapsed() >= REFRESH_MIN) else {
             return newer;
@@ -151,16 +183,17 @@ impl Issuer {
 
     async fn fetch(&self, url: &str) -> Result<Arc<KeySet>, FetchError> {
         let bytes = self.read(url).await?;
-        let keys = KeySet::parse(&bytes).map_err(|why| FetchError::Document { url: url.to_owned(), why })?;
+        let keys = KeySet::parse(&bytes)
+            .map_err(|why| FetchError::Document { url: url::without_login(url), why })?;
         let keys = Arc::new(keys);
-        self.keys.store(Some(keys.clone()));
+        self.current.store(Some(keys.clone()));
         Ok(keys)
     }
 
     async fn read(&self, url: &str) -> Result<bytes::Bytes, FetchError> {
-        let answer = self.https.get(url).await?;
+        let answer = self.https.get(url, "").await?;
         if answer.status != http::StatusCode::OK {
-            return Err(FetchError::Status { url: url.to_owned(), status: answer.status });
+            return Err(FetchError::Status { url: url::without_login(url), status: answer.status });
         }
         Ok(answer.body)
     }

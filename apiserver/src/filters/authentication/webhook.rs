@@ -4,7 +4,7 @@
 //! Upstream: `k8s.io/apiserver/plugin/pkg/authenticator/token/webhook`.
 
 use crate::filters::parties::{Share, Shares};
-use crate::remote::Remote;
+use crate::remote::{HttpsError, Remote};
 use crate::resources::status::{ApiError, ApiResult};
 use access::UserInfo;
 use access::authn::TokenIdentity;
@@ -142,7 +142,10 @@ impl Webhook {
             review["spec"]["audiences"] = wanted.into();
         }
         let asked = self.remote.https.post(&self.remote.url, Bytes::from(review.to_string()), TIMEOUT).await;
-        let answer = asked.map_err(|error| ReviewError::Temporary(error.to_string()))?;
+        let answer = asked.map_err(|error| match error {
+            HttpsError::Dial(why) | HttpsError::Lost(why) => ReviewError::Temporary(why),
+            other => ReviewError::Permanent(other.to_string()),
+        })?;
         match answer.status {
             status if status.is_success() => read_status(&answer.body).map_err(ReviewError::Permanent),
             status @ (StatusCode::INTERNAL_SERVER_ERROR

@@ -7,11 +7,10 @@
 
 use crate::config_files::FileError;
 use crate::filters::parties::{Shares, party};
-use crate::remote::{self, Remote};
+use crate::remote::{self, HttpsError, Remote};
 use access::rbac::{Attributes, Verdict};
 use access::{UserInfo, WebhookConfiguration, Webhooks};
 use bytes::Bytes;
-use http::StatusCode;
 use sha2::{Digest as _, Sha256};
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -70,8 +69,7 @@ impl AuthorizationWebhooks {
     pub fn new(configurations: Vec<WebhookConfiguration>) -> Result<Self, FileError> {
         let mut webhooks = Self::default();
         for configuration in configurations {
-            let mut remote = remote::read(&configuration.kubeconfig)?;
-            remote.https = remote.https.keeping_connections();
+            let remote = remote::read(&configuration.kubeconfig)?;
             let (answers, is_failing) = (Mutex::default(), AtomicBool::new(false));
             webhooks.hooks.push(Hook { configuration, remote, answers, is_failing });
         }
@@ -159,17 +157,15 @@ impl Hook {
         loop {
             let answer =
                 self.remote.https.post(&self.remote.url, body.clone(), self.configuration.timeout).await;
-            let answer = answer.map_err(|error| error.to_string())?;
-            match answer.status {
-                status if status.is_success() => {
+            match answer {
+                Ok(answer) if answer.status.is_success() => {
                     let (tree, _) = schema::decode::json(&answer.body).map_err(|error| error.to_string())?;
                     return self.configuration.verdict(&tree);
                 }
-                StatusCode::INTERNAL_SERVER_ERROR
-                | StatusCode::GATEWAY_TIMEOUT
-                | StatusCode::TOO_MANY_REQUESTS
-                    if tries < TRIES_MAX => {}
-                status => return Err(format!("it answered with status {status}")),
+                Ok(answer) if matches!(answer.status.as_u16(), 429 | 500 | 504) && tries < TRIES_MAX => {}
+                Err(HttpsError::Lost(_)) if tries < TRIES_MAX => {}
+                Ok(answer) => return Err(format!("it answered with status {}", answer.status)),
+                Err(error) => return Err(error.to_string()),
             }
             tokio::time::sleep(pause).await;
             (pause, tries) = (pause + pause / 2, tries + 1);

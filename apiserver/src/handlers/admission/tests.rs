@@ -235,3 +235,38 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
     assert_eq!(ask(&server, "other", "DELETE", &moved, Tree::Null).await.0, 200);
     assert_eq!(counts(), [2, 0]);
 }
+
+/// A webhook with one replica failed while its pod was terminating. Only resolves the addresses: nothing connects to them.
+#[tokio::test]
+async fn terminating_endpoints_serve_while_no_other_is_ready() {
+    let (server, _) = start(OLD).await;
+    let (state, catalog) = (&server.inner, server.inner.catalog());
+    let services = Services {
+        store: &state.store,
+        codec: &state.codec,
+        catalog: &catalog,
+        seams: &state.seams,
+        slices: &state.slices,
+        reach: state.reach(),
+    };
+    let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 443}]}});
+    assert_eq!(ask(&server, "other", "POST", "/api/v1/namespaces/default/services", service).await.0, 201);
+    // Each row adds an endpoint with this port, and expects the ports of those that are used.
+    for (port, [ready, serving, terminating], expected) in [
+        (1, [false, false, false], vec![]),
+        (2, [false, false, true], vec![]),
+        (3, [false, true, true], vec![3]),
+        (4, [true, true, false], vec![4]),
+        (5, [true, true, false], vec![4, 5]),
+    ] {
+        let conditions = json!({"ready": ready, "serving": serving, "terminating": terminating});
+        let slice = json!({"metadata": {"generateName": "s-", "labels": {"kubernetes.io/service-name": "s"}}, "addressType": "IPv4",
+            "ports": [{"port": port}], "endpoints": [{"addresses": ["192.0.2.1"], "conditions": conditions}]});
+        let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+        assert_eq!(ask(&server, "other", "POST", slices, slice).await.0, 201);
+        let addresses = services.addresses("default", "s", 443).unwrap_or_default();
+        let mut ports: Vec<u16> = addresses.into_iter().map(|(_, port)| port).collect();
+        ports.sort_unstable();
+        assert_eq!(ports, expected, "{port}");
+    }
+}

@@ -53,6 +53,9 @@ pub(crate) async fn serve(context: &Context, service: &ApiService, mut request: 
     let (mut parts, body) = request.into_parts();
     parts.headers = headers(&parts.headers, &context.user, upgrades);
     forwarded(&mut parts.headers, &host, &parts.uri);
+    super::note_client(context, &mut parts.headers);
+    // The audit logs of both servers then have the same id.
+    parts.headers.insert("audit-id", context.audit_id.clone());
     let target = parts.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
     let request = outgoing(parts.method, &target, &address, parts.headers, body);
     let sent = match request {
@@ -80,6 +83,7 @@ pub(crate) async fn ask(
     let aggregator = UserInfo::new("system:kube-aggregator", &[access::groups::MASTERS]);
     let mut headers = headers(&HeaderMap::new(), &aggregator, false);
     headers.insert(http::header::ACCEPT, HeaderValue::from_str(accept).map_err(|error| error.to_string())?);
+    headers.insert(http::header::USER_AGENT, HeaderValue::from_static("kube-aggregator"));
     let request = outgoing(http::Method::GET, target, address, headers, Body::empty());
     backend.send(address, request.map_err(|error| error.to_string())?).await
 }

@@ -83,9 +83,21 @@ async fn proxied(context: &Context, mut location: Location, mut request: Request
     if let Some(uri) = links.forwarded_uri(&path) {
         request.headers_mut().insert(FORWARDED_URI, uri);
     }
+    note_client(context, request.headers_mut());
     let has_body = *request.method() != Method::HEAD;
     let reply = forward(context, location, request).await?;
     links.apply(reply, has_body, &|bytes| context.keep(bytes)).await
+}
+
+/// Appends the address of the client to `X-Forwarded-For`, as Go's reverse proxy does. The other server can then rely on the
+/// last entry.
+fn note_client(context: &Context, headers: &mut HeaderMap) {
+    let Some(peer) = context.sender.peer.map(|peer| peer.to_canonical().to_string()) else { return };
+    let mut chain = Vec::from_iter(headers.get_all("x-forwarded-for").iter().map(HeaderValue::as_bytes));
+    chain.push(peer.as_bytes());
+    if let Ok(chain) = HeaderValue::try_from(chain.join(&b", "[..])) {
+        headers.insert("x-forwarded-for", chain);
+    }
 }
 
 /// Relative links of a page need a trailing slash in its URL, so `/proxy` is redirected to `/proxy/`.

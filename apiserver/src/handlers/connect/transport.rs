@@ -20,7 +20,6 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -67,7 +66,9 @@ impl Agents {
         let connector = match (location.security, &self.verified) {
             (Security::None, _) => return handshake(stream).await,
             (Security::Agent, Some(verified)) => verified,
-            _ => &self.unverified,
+            _ => {
+                return handshake(dialer::AbruptEnd(secure(&self.unverified, location, stream).await?)).await;
+            }
         };
         handshake(secure(connector, location, stream).await?).await
     }
@@ -92,8 +93,7 @@ impl Agents {
     /// A node whose tunnel is closed may still be reached directly, for example after it went back to an earlier version.
     async fn connect(&self, location: &Location) -> Result<Box<dyn Pipe>, Unreachable> {
         let direct = async {
-            let stream = TcpStream::connect((location.host.as_str(), location.port)).await?;
-            let _ = stream.set_nodelay(true);
+            let stream = dialer::connect((location.host.as_str(), location.port)).await?;
             Ok(Box::new(stream) as Box<dyn Pipe>)
         };
         let Some(tunnel) = &location.tunnel else { return direct.await };
@@ -139,9 +139,7 @@ pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming
         tokio::spawn(panics::contained("request", "tunnel", async move {
             let _kept = kept;
             let (Ok(client), Ok(agent)) = tokio::join!(client, agent) else { return };
-            let (mut client, mut agent) = (TokioIo::new(client), TokioIo::new(agent));
-            // Either end may close at any time, which ends the stream without an error.
-            let _ = tokio::io::copy_bidirectional(&mut client, &mut agent).await;
+            listener::relay(TokioIo::new(client), TokioIo::new(agent)).await;
         }));
     }
     let (mut parts, _) = answer.into_parts();
@@ -166,7 +164,7 @@ pub(super) fn unreachable(why: &str) -> ApiError {
 async fn handshake<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
 ) -> Result<SendRequest<Body>, Unreachable> {
-    let (sender, connection) = crate::remote::http1::client().handshake(TokioIo::new(stream)).await?;
+    let (sender, connection) = dialer::http1().handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection.with_upgrades());
     Ok(sender)
 }

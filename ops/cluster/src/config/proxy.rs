@@ -6,14 +6,10 @@ use nix::sys::socket::SockaddrStorage;
 
 use super::cluster::ClusterSettings;
 
+pub use apiserver::proxy::variable;
+
 /// The variables that name a proxy.
 pub const PROXIES: [&str; 2] = ["HTTPS_PROXY", "HTTP_PROXY"];
-
-/// Reads a variable by its name in upper case, or else in lower case, as Go's programs do.
-pub fn variable(name: &str) -> Option<String> {
-    let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    set(name).or_else(|| set(&name.to_lowercase()))
-}
 
 /// `NO_PROXY`, with the names and ranges of the cluster.
 pub fn exceptions(cluster: &ClusterSettings) -> String {

@@ -13,12 +13,14 @@ use runtime::Client;
 
 use super::forms::Encoded;
 use crate::config::cluster::ClusterSettings;
-use crate::config::proxy::{exceptions, variable};
+use crate::config::proxy::variable;
 
 const REQUEST_MAX: Duration = Duration::from_secs(10);
 const ALERTS: &str = "/api/v2/alerts";
 const ALERTMANAGER_PORT: u16 = 9093;
 const REPLICAS_MAX: usize = 8;
+/// Number of requests for one message that is redirected, as in Go.
+const REQUESTS_MAX: usize = 10;
 
 /// A receiver whose Secret has been read.
 pub(super) struct Destination {
@@ -65,6 +67,10 @@ impl Destination {
         self.url.host_str().unwrap_or_default()
     }
 
+    fn port(&self) -> u16 {
+        self.url.port_or_known_default().unwrap_or_default()
+    }
+
     /// Tells receivers apart without showing their URLs.
     pub(super) fn fingerprint(&self, cluster: &str) -> String {
         let whole = format!("{} {:?} {cluster}", self.url, self.format);
@@ -81,7 +87,7 @@ impl Destination {
     ) -> Result<(), String> {
         let mut endpoints = self.endpoints(client, &cluster.cluster_domain).await?;
         if endpoints.is_empty() {
-            return self.request(message.as_ref(), None, cluster).await;
+            return self.request(message.as_ref(), None).await;
         }
         // Replicas of Alertmanager do not pass alerts to each other.
         endpoints.truncate(if message.is_some() && self.format == Format::Alertmanager {
@@ -89,18 +95,12 @@ impl Destination {
         } else {
             1
         });
-        let requests =
-            endpoints.into_iter().map(|endpoint| self.request(message.as_ref(), Some(endpoint), cluster));
+        let requests = endpoints.into_iter().map(|endpoint| self.request(message.as_ref(), Some(endpoint)));
         futures::future::join_all(requests).await.into_iter().reduce(Result::or).unwrap_or(Ok(()))
     }
 
-    async fn request(
-        &self,
-        message: Option<&Encoded>,
-        endpoint: Option<SocketAddr>,
-        cluster: &ClusterSettings,
-    ) -> Result<(), String> {
-        let (mut url, mut builder) = (self.url.clone(), self.builder(cluster)?);
+    async fn request(&self, message: Option<&Encoded>, endpoint: Option<SocketAddr>) -> Result<(), String> {
+        let (mut url, mut builder) = (self.url.clone(), self.builder(message.is_some())?);
         if let Some(endpoint) = endpoint {
             builder = builder.resolve(self.host(), endpoint).no_proxy();
             url.set_port(Some(endpoint.port())).expect("a URL of HTTP has a port");
@@ -129,9 +129,12 @@ impl Destination {
         }
     }
 
-    fn builder(&self, cluster: &ClusterSettings) -> Result<reqwest::ClientBuilder, String> {
-        // After a redirect, a client repeats a POST as a GET, which would look like a success.
-        let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).no_proxy();
+    fn builder(&self, has_message: bool) -> Result<reqwest::ClientBuilder, String> {
+        let redirects = reqwest::redirect::Policy::custom(move |attempt| {
+            let follows = follows(attempt.status().as_u16(), attempt.previous(), attempt.url(), has_message);
+            if follows { attempt.follow() } else { attempt.stop() }
+        });
+        let builder = reqwest::Client::builder().redirect(redirects).referer(false).no_proxy();
         let mut builder =
             builder.timeout(REQUEST_MAX).user_agent(format!("kontiki/{}", crate::skew::VERSION));
         let is_plain = self.url.scheme() == "http";
@@ -147,21 +150,21 @@ impl Destination {
             // A host without any CA can still send this request.
             builder = builder.tls_certs_only([]);
         }
-        if let Some(url) = proxy {
-            let proxy = reqwest::Proxy::all(url).map_err(|_| format!("{name} of the server is not a URL"))?;
-            builder = builder.proxy(proxy.no_proxy(reqwest::NoProxy::from_string(&exceptions(cluster))));
+        if let Some(url) = proxy.filter(|_| !apiserver::proxy::is_direct(self.host(), self.port())) {
+            builder = builder
+                .proxy(reqwest::Proxy::all(url).map_err(|_| format!("{name} of the server is not a URL"))?);
         }
         Ok(builder)
     }
 
-    /// The ready endpoints, if the host is a Service. A server's host does not use the DNS of the cluster.
+    /// The endpoints, if the host is a Service. A server's host does not use the DNS of the cluster.
     async fn endpoints(&self, client: &Client, domain: &str) -> Result<Vec<SocketAddr>, String> {
         let host = self.host().trim_end_matches('.');
         let host = host.strip_suffix(&format!(".{domain}")).unwrap_or(host);
         let Some((name, namespace)) = host.strip_suffix(".svc").and_then(|rest| rest.split_once('.')) else {
             return Ok(Vec::new());
         };
-        let number = self.url.port_or_known_default().unwrap_or_default();
+        let number = self.port();
         let service = read(client, &format!("/api/v1/namespaces/{namespace}/services/{name}"), "").await?;
         let port =
             items(&service["spec"]["ports"]).iter().find(|port| port["port"].as_u64() == Some(number.into()));
@@ -169,21 +172,38 @@ impl Destination {
         let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
         let slices =
             read(client, &path, &format!("&labelSelector=kubernetes.io/service-name%3D{name}")).await?;
-        let mut ready = Vec::new();
-        for slice in items(&slices["items"]) {
-            let target =
-                items(&slice["ports"]).iter().find(|target| text(&target["name"]) == text(&port["name"]));
-            let Some(target) = target.and_then(|target| u16::try_from(target["port"].as_u64()?).ok()) else {
-                continue;
-            };
-            let endpoints =
-                items(&slice["endpoints"]).iter().filter(|one| one["conditions"]["ready"] != false);
-            let addresses = endpoints.filter_map(|one| text(&one["addresses"][0]).parse::<IpAddr>().ok());
-            ready.extend(addresses.map(|address| SocketAddr::new(address, target)));
-        }
-        ready.sort_unstable();
-        if ready.is_empty() { Err("the Service has no ready endpoint".to_owned()) } else { Ok(ready) }
+        let serving = serving(items(&slices["items"]), text(&port["name"]));
+        if serving.is_empty() { Err("the Service has no ready endpoint".to_owned()) } else { Ok(serving) }
     }
+}
+
+/// The endpoints that the cluster IP leads to: the ready ones, or else those that still serve while they terminate.
+fn serving(slices: &[Value], port_name: &str) -> Vec<SocketAddr> {
+    let (mut ready, mut draining) = (Vec::new(), Vec::new());
+    for slice in slices {
+        let port = items(&slice["ports"]).iter().find(|port| text(&port["name"]) == port_name);
+        let Some(port) = port.and_then(|port| u16::try_from(port["port"].as_u64()?).ok()) else { continue };
+        for endpoint in items(&slice["endpoints"]) {
+            let Ok(address) = text(&endpoint["addresses"][0]).parse::<IpAddr>() else { continue };
+            let conditions = &endpoint["conditions"];
+            if conditions["ready"] != false {
+                ready.push(SocketAddr::new(address, port));
+            } else if conditions["terminating"] == true && conditions["serving"] != false {
+                draining.push(SocketAddr::new(address, port));
+            }
+        }
+    }
+    let mut serving = if ready.is_empty() { draining } else { ready };
+    serving.sort_unstable();
+    serving
+}
+
+/// Whether a redirect is followed. Other codes than 307 and 308 would repeat a message as a GET, which looks like a success.
+/// Another server must get neither the findings nor the credential.
+fn follows(code: u16, previous: &[Url], next: &Url, has_message: bool) -> bool {
+    previous.len() < REQUESTS_MAX
+        && (!has_message || matches!(code, 307 | 308))
+        && previous.iter().all(|url| url.origin() == next.origin())
 }
 
 fn format_of(url: &Url) -> Format {
@@ -213,6 +233,36 @@ fn causes(error: reqwest::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn redirects_keep_the_message_and_the_server() {
+        for (code, requests, next, has_message, expected) in [
+            (308, 1, "https://a.example/b", true, true),
+            (302, 1, "https://a.example/b", true, false),
+            (302, 9, "https://a.example/b", false, true),
+            (302, 10, "https://a.example/b", false, false),
+            (307, 1, "http://a.example/b", true, false),
+            (307, 1, "https://b.example/b", true, false),
+        ] {
+            let previous = vec![Url::parse("https://a.example/a").unwrap(); requests];
+            assert_eq!(
+                follows(code, &previous, &Url::parse(next).unwrap(), has_message),
+                expected,
+                "{code} {next}"
+            );
+        }
+    }
+
+    #[test]
+    fn terminating_endpoints_serve_while_no_other_is_ready() {
+        let slice = |port: u16, ready: bool, serving: bool| {
+            let conditions = json_tree::json!({"ready": ready, "serving": serving, "terminating": !ready});
+            json_tree::json!({"ports": [{"port": port}], "endpoints": [{"addresses": ["192.0.2.1"], "conditions": conditions}]})
+        };
+        let slices = [slice(1, false, false), slice(2, false, true), slice(3, true, true)];
+        let ports = |count: usize| Vec::from_iter(serving(&slices[..count], "").iter().map(SocketAddr::port));
+        assert_eq!([1, 2, 3].map(ports), [vec![], vec![2], vec![3]]);
+    }
 
     #[test]
     fn the_url_decides_the_format() {

@@ -12,7 +12,6 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::CertificateError;
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::clock;
@@ -140,7 +139,7 @@ impl TokenClient {
     }
 
     async fn attempt(&self, method: &Method, path: &str) -> Result<(StatusCode, Bytes), AttemptError> {
-        let tcp = TcpStream::connect(&self.server).await?;
+        let tcp = dialer::connect(&self.server).await?;
         let host = self.server.rsplit_once(':').map_or(&*self.server, |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
         let tls = TlsConnector::from(Arc::new(self.token.client()?)).connect(name, tcp).await?;

@@ -29,7 +29,7 @@ pub(super) fn user(configuration: &JwtConfiguration, claims: &Tree) -> Result<Us
     Ok(user)
 }
 
-/// Refuses a claim that has to be fetched from another server, so that it does not count as missing.
+/// Refuses a claim that is elsewhere and has not been fetched, so that it does not count as missing.
 fn check_distributed(claim: &str, claims: &Tree) -> Result<(), String> {
     let is_elsewhere =
         !claim.is_empty() && claims.get(claim).is_none() && !claims["_claim_names"][claim].is_null();

@@ -64,6 +64,21 @@ pub enum JwtError {
     Claims(String),
 }
 
+/// The server that has a claim which a token only names.
+pub struct ClaimSource {
+    /// The name of the claim.
+    pub claim: String,
+    /// It answers a GET with a token that has the claim.
+    pub url: String,
+    /// The bearer token for that request; may be empty.
+    pub access_token: String,
+}
+
+/// Returns the issuer that a token names. The token is not verified.
+pub fn issuer_of(token: &str) -> Option<String> {
+    tokens::peek_issuer(&Compact::parse(token)?.payload)
+}
+
 /// Verifies the tokens of one issuer.
 #[derive(Clone, Debug)]
 pub struct JwtAuthenticator {
@@ -84,9 +99,7 @@ impl JwtAuthenticator {
 
     /// Returns whether the token names this issuer. The token is not verified.
     pub fn is_named_by(&self, token: &str) -> bool {
-        let Some(token) = Compact::parse(token) else { return false };
-        let issuer = tokens::peek_issuer(&token.payload);
-        issuer.is_some_and(|issuer| self.is_issuer(&issuer))
+        issuer_of(token).is_some_and(|issuer| self.is_issuer(&issuer))
     }
 
     fn is_issuer(&self, named: &str) -> bool {
@@ -96,6 +109,11 @@ impl JwtAuthenticator {
 
     /// Verifies a token that names this issuer, and returns its user.
     pub fn user(&self, token: &str, keys: &KeySet, now: Timestamp) -> Result<UserInfo, JwtError> {
+        self.user_of(self.claims(token, keys, now)?)
+    }
+
+    /// Verifies the signature, the audience and the time limits of a token, and returns its claims.
+    pub fn claims(&self, token: &str, keys: &KeySet, now: Timestamp) -> Result<Tree, JwtError> {
         let token = Compact::parse(token).ok_or(JwtError::Malformed)?;
         let header = &token.header;
         if !header.crit.is_empty() {
@@ -110,6 +128,23 @@ impl JwtAuthenticator {
         let claims: Tree = serde_json::from_slice(&token.payload).map_err(|_| JwtError::Malformed)?;
         self.check_audience(&claims)?;
         check_time(&claims, now)?;
+        Ok(claims)
+    }
+
+    /// Returns where the groups have to be fetched, if verified claims lack them and name an endpoint.
+    pub fn source_of_groups(&self, claims: &Tree) -> Option<ClaimSource> {
+        let claim = &self.configuration.claim_mappings.groups.claim;
+        if claim.is_empty() || claims.get(claim).is_some() {
+            return None;
+        }
+        let source = &claims["_claim_sources"][claims["_claim_names"][claim.as_str()].as_str()?];
+        let [url, access_token] =
+            ["endpoint", "access_token"].map(|name| source[name].as_str().unwrap_or_default().to_owned());
+        (!url.is_empty()).then(|| ClaimSource { claim: claim.clone(), url, access_token })
+    }
+
+    /// Returns the user for verified claims.
+    pub fn user_of(&self, claims: Tree) -> Result<UserInfo, JwtError> {
         let user = mappings::user(&self.configuration, &claims);
         let user =
             user.and_then(|user| expressions::apply(&self.configuration, &self.programs, claims, user));

@@ -6,7 +6,7 @@ use super::{RESOURCE, describe};
 use crate::handlers::connect::aggregated;
 use crate::handlers::custom::write_status;
 use crate::remote::services::ready_endpoints;
-use crate::remote::{AggregatedServer, ApiService, Services};
+use crate::remote::{AggregatedServer, ApiService, Backend, Services, url};
 use crate::resources::clock;
 use crate::resources::storage::objects::Objects;
 use crate::state::State;
@@ -103,25 +103,35 @@ async fn condition(server: &Arc<State>, service: &ApiService, remote: &Aggregate
         reach: server.reach(),
     };
     let failed = |why: String| Condition::new("False", "FailedDiscoveryCheck", why);
-    let address = match services.address(&remote.namespace, &remote.service, remote.port) {
-        Ok(address) => address,
+    let addresses = match services.addresses(&remote.namespace, &remote.service, remote.port) {
+        Ok(addresses) => addresses,
         Err(why) => return failed(why),
     };
     let backend = match &remote.backend {
         Ok(backend) => backend,
         Err(why) => return failed(why.clone()),
     };
-    let url = format!("https://{}:{}{path}", address.0, address.1);
-    let asked = tokio::time::timeout(CHECK_MAX, aggregated::ask(backend, &address, &path, "*/*")).await;
+    // As in upstream, one endpoint that answers is enough.
+    let mut checks = Vec::new();
+    for address in &addresses {
+        checks.push(Box::pin(check(backend, address, &path)));
+    }
+    match futures::future::select_ok(checks).await {
+        Ok(_) => Condition::new("True", "Passed", "all checks passed"),
+        Err(why) => failed(why),
+    }
+}
+
+async fn check(backend: &Arc<Backend>, address: &(String, u16), path: &str) -> Result<(), String> {
+    let url = format!("https://{}{path}", url::authority(&address.0, address.1));
+    let asked = tokio::time::timeout(CHECK_MAX, aggregated::ask(backend, address, path, "*/*")).await;
     let why = match asked {
-        Ok(Ok(response)) if response.status().is_success() => {
-            return Condition::new("True", "Passed", "all checks passed");
-        }
+        Ok(Ok(response)) if response.status().is_success() => return Ok(()),
         Ok(Ok(response)) => format!("bad status from {url}: {}", response.status().as_u16()),
         Ok(Err(why)) => format!("Get {}: {why}", quote(&url)),
         Err(_) => format!("Get {}: context deadline exceeded", quote(&url)),
     };
-    failed(format!("failing or missing response from {url}: {why}"))
+    Err(format!("failing or missing response from {url}: {why}"))
 }
 
 /// Why no server can be reached through the Service.

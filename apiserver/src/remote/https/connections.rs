@@ -1,0 +1,191 @@
+//! Opens the connections of a client, and keeps them for its next requests.
+
+use super::{HttpsError, failed};
+use crate::remote::proxy::{Route, Stream};
+use access::pki::connect_error;
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::Full;
+use http_body_util::combinators::UnsyncBoxBody;
+use hyper::body::Incoming;
+use hyper::client::conn::http1::SendRequest;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use std::error::Error as _;
+use std::io::ErrorKind;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_rustls::TlsConnector;
+
+/// Number of connections without a request that a client keeps. More requests at the same time open more connections, which
+/// are closed afterwards.
+const IDLE_MAX: usize = 16;
+/// Time after which a connection is not used again, as in Go. A load balancer may have forgotten it.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(90);
+
+type Sender = SendRequest<Full<Bytes>>;
+
+/// Clones share the open connections.
+#[derive(Clone)]
+pub(super) struct Connections {
+    connector: TlsConnector,
+    /// The name that the server's certificate must have, if it is not the host of the URL.
+    pub(super) server_name: Option<ServerName<'static>>,
+    pub(super) route: Route,
+    idle: Option<Arc<Mutex<Vec<Idle>>>>,
+}
+
+/// Where a connection leads.
+#[derive(PartialEq, Eq)]
+pub(super) struct Destination {
+    pub(super) address: (String, u16),
+    /// The host of the URL; `None` without TLS.
+    pub(super) secured_host: Option<String>,
+}
+
+struct Idle {
+    destination: Destination,
+    sender: Sender,
+    since: Instant,
+}
+
+impl Connections {
+    pub(super) fn new(connector: TlsConnector) -> Self {
+        Self { connector, server_name: None, route: Route::Direct, idle: None }
+    }
+
+    pub(super) fn keep_idle(&mut self) {
+        self.idle = Some(Arc::default());
+    }
+
+    pub(super) async fn send(
+        &self,
+        destination: Destination,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, HttpsError> {
+        let (sender, answer) = self.exchange(&destination, request).await?;
+        // It is not ready for another request before the body has ended.
+        self.keep(Idle { destination, sender, since: Instant::now() });
+        Ok(answer)
+    }
+
+    /// Sends a request on a connection that ends with its answer.
+    pub(super) async fn send_once(
+        &self,
+        destination: &Destination,
+        request: Request<UnsyncBoxBody<Bytes, std::io::Error>>,
+    ) -> Result<Response<Incoming>, HttpsError> {
+        let mut sender = handshake(self.connect(destination).await?).await?;
+        sender.send_request(request).await.map_err(|error| unanswered(&error))
+    }
+
+    /// The server may close an open connection at any time. As in Go, the next one is then used if nothing was sent, or if the
+    /// request only reads.
+    async fn exchange(
+        &self,
+        destination: &Destination,
+        mut request: Request<Full<Bytes>>,
+    ) -> Result<(Sender, Response<Incoming>), HttpsError> {
+        while let Some(mut sender) = self.kept(destination) {
+            let copy = request.method().is_safe().then(|| request.clone());
+            match sender.try_send_request(request).await {
+                Ok(answer) => return Ok((sender, answer)),
+                Err(mut error) => match error.take_message().or(copy) {
+                    Some(again) => request = again,
+                    None => return Err(unanswered(&error.into_error())),
+                },
+            }
+        }
+        let mut sender = handshake(self.connect(destination).await?).await?;
+        let answer = sender.send_request(request).await.map_err(|error| unanswered(&error))?;
+        Ok((sender, answer))
+    }
+
+    async fn connect(&self, destination: &Destination) -> Result<Box<dyn Stream>, HttpsError> {
+        let (host, port) = &destination.address;
+        let stream = self.route.connect(host, *port).await.map_err(HttpsError::Dial)?;
+        let Some(host) = &destination.secured_host else { return Ok(stream) };
+        let name = self.server_name.clone().map_or_else(|| ServerName::try_from(host.clone()), Ok);
+        let name = name.map_err(|error| failed(&error))?;
+        let secured = self.connector.connect(name, stream).await;
+        let secured = secured.map_err(|error| HttpsError::Transport(connect_error(&error)))?;
+        Ok(Box::new(dialer::AbruptEnd(secured)))
+    }
+
+    /// Takes a connection that is still open.
+    fn kept(&self, destination: &Destination) -> Option<Sender> {
+        let mut idle = self.idle.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.retain(|one| !one.sender.is_closed() && one.since.elapsed() < IDLE_TIME_MAX);
+        let at = idle.iter().rposition(|one| one.destination == *destination && one.sender.is_ready())?;
+        Some(idle.remove(at).sender)
+    }
+
+    fn keep(&self, connection: Idle) {
+        let Some(idle) = &self.idle else { return };
+        let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+        if idle.len() == IDLE_MAX {
+            idle.remove(0);
+        }
+        idle.push(connection);
+    }
+}
+
+async fn handshake<B>(stream: Box<dyn Stream>) -> Result<SendRequest<B>, HttpsError>
+where
+    B: hyper::body::Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<tower::BoxError>,
+{
+    let handshake = dialer::http1().handshake(TokioIo::new(stream)).await;
+    let (sender, connection) = handshake.map_err(|error| failed(&error))?;
+    // The task ends when the connection is closed, or its sender is dropped.
+    tokio::spawn(connection);
+    Ok(sender)
+}
+
+/// The text of hyper's error lacks its cause.
+fn unanswered(error: &hyper::Error) -> HttpsError {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>());
+    let text = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
+    let is_reset =
+        cause.is_some_and(|cause| matches!(cause.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe));
+    if is_reset || error.is_incomplete_message() || error.is_canceled() {
+        HttpsError::Lost(text)
+    } else {
+        HttpsError::Transport(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    /// The pools take a connection only while it is ready. It would otherwise give the surplus to the next user as a response.
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_with_unexpected_bytes_is_not_ready_again() {
+        let response =
+            format!("HTTP/1.1 200 OK\r\n{}content-length: 2\r\n\r\nok", "set-cookie: a\r\n".repeat(500));
+        for (method, at_once, later, is_ready) in [
+            ("GET", "", "", true),
+            ("GET", "HTTP/1.1 200 OK\r\n\r\n", "", false),
+            ("GET", "", "HTTP/1.1 200 OK\r\n\r\n", false),
+            ("HEAD", "", "", false),
+        ] {
+            let (near, mut far) = tokio::io::duplex(64 << 10);
+            let (mut sender, connection) = dialer::http1().handshake(TokioIo::new(near)).await.unwrap();
+            tokio::spawn(connection);
+            let answering = async {
+                far.read_u8().await.unwrap();
+                far.write_all([&response, at_once].concat().as_bytes()).await.unwrap();
+            };
+            let request = http::Request::builder().method(method).body(String::new()).unwrap();
+            let (answer, ()) = tokio::join!(sender.send_request(request), answering);
+            answer.unwrap().into_body().collect().await.unwrap();
+            let _ = far.write_all(later.as_bytes()).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            assert_eq!(sender.is_ready(), is_ready, "{method} {at_once:?} {later:?}");
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! What all outgoing connections share with those of Go's clients, against which the other servers were tested: the choice
+//! among the addresses of a name, the spelling of HTTP/1.1, and the end of TLS. The crate knows neither proxies nor
+//! credentials.
+//!
+//! Upstream: `net`, `net/http`, `crypto/tls`.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hyper::client::conn::http1::Builder;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpStream, ToSocketAddrs};
+
+/// How long an address is tried alone before the next one is tried beside it; Go's value.
+const HEAD_START: Duration = Duration::from_millis(300);
+/// Number of addresses of a name that are tried. Each can hold a socket until the caller gives up.
+const ADDRESSES_MAX: usize = 16;
+/// Number of headers of a response. hyper's own limit is 100, which an application with many cookies exceeds.
+const HEADERS_MAX: usize = 1024;
+/// Size of the head of a response, and of each piece of its body that waits for a slow client.
+const BUFFER_BYTES_MAX: usize = 256 << 10;
+
+/// Connects to the address of a host that accepts first, so that one which drops packets does not use up the time of the
+/// caller. The caller sets the time limit.
+///
+/// # Errors
+/// The name has no address, or all have failed. The error is then the first one.
+pub async fn connect(host: impl ToSocketAddrs) -> io::Result<TcpStream> {
+    let addresses = Vec::from_iter(tokio::net::lookup_host(host).await?);
+    let stream = race(addresses, TcpStream::connect::<SocketAddr>).await?;
+    // It fails only for a connection that is already broken, which the first write reports.
+    let _ = stream.set_nodelay(true);
+    Ok(stream)
+}
+
+async fn race<T, F: Future<Output = io::Result<T>>>(
+    mut addresses: Vec<SocketAddr>,
+    attempt: impl Fn(SocketAddr) -> F,
+) -> io::Result<T> {
+    // A host often lacks the route for a whole family, so the other one comes second.
+    if let Some(other) = addresses.iter().position(|address| address.is_ipv4() != addresses[0].is_ipv4()) {
+        addresses[1..=other].rotate_right(1);
+    }
+    addresses.truncate(ADDRESSES_MAX);
+    let (mut waiting, mut running, mut failure) = (addresses.into_iter(), FuturesUnordered::new(), None);
+    loop {
+        if let Some(address) = waiting.next() {
+            running.push(attempt(address));
+        }
+        let ended = if waiting.as_slice().is_empty() {
+            Ok(running.next().await)
+        } else {
+            tokio::time::timeout(HEAD_START, running.next()).await
+        };
+        match ended {
+            Ok(Some(Ok(connected))) => return Ok(connected),
+            Ok(Some(Err(error))) => failure = failure.or(Some(error)),
+            Ok(None) => return Err(failure.unwrap_or_else(|| io::Error::other("the name has no address"))),
+            Err(_) => {}
+        }
+    }
+}
+
+/// The settings of a client of HTTP/1.1. It capitalizes the names of headers, which small servers compare literally, and
+/// accepts the outdated forms of headers that Go accepts.
+pub fn http1() -> Builder {
+    let mut builder = Builder::new();
+    builder.max_headers(HEADERS_MAX).max_buf_size(BUFFER_BYTES_MAX).title_case_headers(true);
+    builder.allow_obsolete_multiline_headers_in_responses(true);
+    builder.allow_spaces_after_header_name_in_responses(true);
+    builder
+}
+
+/// A TLS connection that the server may close without the alert `close_notify`, as Python's servers do. HTTP still detects a
+/// truncated body if the response has a length or chunks.
+pub struct AbruptEnd<S>(pub S);
+
+impl<S: AsyncRead + Unpin> AsyncRead for AbruptEnd<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, buffer).map(|read| match read {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            other => other,
+        })
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for AbruptEnd<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+    use super::*;
+
+    /// An address is its family and what it does: `s` is silent, `r` refuses, `a` accepts, and `l` accepts after a second.
+    /// The result has the position of the address, and the milliseconds of the paused clock. Nothing connects.
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_address_does_not_hide_the_others() {
+        for (addresses, expected) in [
+            ("4a 4a", "0 after 0"),
+            ("4r 4a", "1 after 0"),
+            ("4s 4a", "1 after 300"),
+            ("6s 6s 6s 4a", "3 after 300"),
+            ("6s 4r 6a", "2 after 300"),
+            ("4l 4s 4r", "0 after 1000"),
+            ("4r 6r", "0 refuses after 0"),
+            ("", "the name has no address after 0"),
+        ] {
+            let words = Vec::from_iter(addresses.split_whitespace());
+            let ip = |word: &str| match &word[..1] {
+                "4" => IpAddr::from(Ipv4Addr::LOCALHOST),
+                _ => IpAddr::from(Ipv6Addr::LOCALHOST),
+            };
+            let all = words.iter().zip(0..).map(|(word, at)| SocketAddr::new(ip(word), at)).collect();
+            let attempt = |address: SocketAddr| {
+                let (at, word) = (address.port(), words[usize::from(address.port())]);
+                async move {
+                    match &word[1..] {
+                        "s" => std::future::pending().await,
+                        "r" => return Err(io::Error::other(format!("{at} refuses"))),
+                        "l" => tokio::time::sleep(Duration::from_secs(1)).await,
+                        _ => {}
+                    }
+                    Ok(at.to_string())
+                }
+            };
+            let began = tokio::time::Instant::now();
+            let result = race(all, attempt).await.unwrap_or_else(|error| error.to_string());
+            assert_eq!(format!("{result} after {}", began.elapsed().as_millis()), expected, "{addresses}");
+        }
+    }
+}
