@@ -77,7 +77,9 @@ impl Bridge {
     /// Returns whether something was missing.
     fn try_repair(&self, pods: &[Range]) -> io::Result<bool> {
         let configuration = read(&self.configuration);
-        let subnets = items(&configuration["plugins"][0]["ipam"]["ranges"]).iter();
+        // Other programs may have put their plugins before it.
+        let own = items(&configuration["plugins"]).iter().find(|plugin| plugin["ipam"].is_object());
+        let subnets = own.into_iter().flat_map(|plugin| items(&plugin["ipam"]["ranges"]));
         let ranges: Vec<Range> =
             subnets.filter_map(|range| Range::parse(text(&range[0]["subnet"]))).collect();
         let mut route = Netlink::open(NETLINK_ROUTE)?;

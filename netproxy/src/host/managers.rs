@@ -12,8 +12,9 @@ use crate::kernel::{feed, tool};
 const RELOAD_MAX: Duration = Duration::from_secs(20);
 const HEAD: &str = "# Written by Kontiki. `kontiki uninstall` removes this file.\n";
 const PROXY_DEVICES: [&str; 1] = [crate::compile::ipvs::DEVICE];
-/// The last one matches the names that the bridge plugin gives to the devices of pods.
-const POD_DEVICES: [&str; 4] = [super::bridge::DEVICE, "kontiki-vxlan", "kontiki-wg", "veth????????"];
+/// The last two match the names that the plugins bridge and bandwidth give to the devices of pods.
+const POD_DEVICES: [&str; 5] =
+    [super::bridge::DEVICE, "kontiki-vxlan", "kontiki-wg", "veth????????", "bwp????????????"];
 
 struct Manager {
     /// Exists once the manager has run.

@@ -55,7 +55,8 @@ async fn register_once(shared: &Shared, port: Option<u16>) -> Result<Node, kube:
         Err(error) if is_not_found(&error) => {}
         Err(error) => return Err(error),
     }
-    let observation = observe(shared, port, &shared.options.pod_cidrs, false).await;
+    let network = (&mut cni::Conflist::default(), &shared.options.pod_cidrs[..]);
+    let observation = observe(shared, port, network, false).await;
     let mut fresh = object::fresh(&shared.options, &shared.facts, &observation);
     let space = volumes::reclaim::first_space(shared).await;
     fresh.metadata.annotations.get_or_insert_default().insert(SPACE.to_owned(), space);
@@ -163,7 +164,7 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
     let mut stored = node.status.clone().unwrap_or_default();
     let mut cidrs = pod_cidrs(&shared, &node);
     let mut sent: Option<Timestamp> = None;
-    let mut accepted = NodeStatus::default();
+    let (mut accepted, mut conflist) = (NodeStatus::default(), cni::Conflist::default());
     let (mut node_pressure, mut devices) =
         (shared.node_pressure.subscribe(), shared.devices.offers.subscribe());
     loop {
@@ -186,7 +187,7 @@ pub async fn run(shared: Arc<Shared>, node: Node, port: Option<u16>, shutdown: C
             Err(error) if is_not_found(&error) => sent = None,
             Err(error) => tracing::debug!(%error, "failed to read the node, retrying"),
         }
-        let observation = observe(&shared, port, &cidrs, is_ready(&stored)).await;
+        let observation = observe(&shared, port, (&mut conflist, &cidrs), is_ready(&stored)).await;
         let now = observation.now;
         let status = object::status(&shared.options, &shared.facts, &observation, &stored);
         let due = sent.is_none_or(|sent| now.duration_since(sent) >= SEND_EVERY);
@@ -323,10 +324,18 @@ fn announce(shared: &Shared, node: &Node, old: &NodeStatus, new: &NodeStatus) {
 }
 
 /// Observes the node. Writes the CNI configuration as soon as the pod ranges are known.
-async fn observe(shared: &Shared, port: Option<u16>, pod_cidrs: &[String], is_ready: bool) -> Observation {
-    let mut not_ready = None;
-    if let Some(dir) = shared.options.cni_conf_dir.as_ref().filter(|_| !pod_cidrs.is_empty())
-        && let Err(error) = cni::write(dir, pod_cidrs, &shared.options.cni_state_dir, shared.options.pod_mtu)
+async fn observe(
+    shared: &Shared,
+    port: Option<u16>,
+    (conflist, pod_cidrs): (&mut cni::Conflist, &[String]),
+    is_ready: bool,
+) -> Observation {
+    let (options, mut not_ready) = (&shared.options, None);
+    let has_bandwidth = shared.support.read().expect("no panic while held").report.finds("bandwidth");
+    let network =
+        cni::Network { pod_cidrs, state_dir: &options.cni_state_dir, mtu: options.pod_mtu, has_bandwidth };
+    if let Some(dir) = options.cni_conf_dir.as_ref().filter(|_| !pod_cidrs.is_empty())
+        && let Err(error) = conflist.sync(dir, network).await
     {
         not_ready = Some(format!("cannot write the CNI configuration: {error}"));
     }

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use super::action::Action;
 use super::memory::Volumes;
 use super::round::{ActionFailed, Round, START_RETRY, Update};
-use super::{isolation, resize, start, stop};
+use super::{bandwidth, isolation, resize, start, stop};
 use crate::container::sandbox;
 use crate::events::Severity;
 use crate::hardware::claims;
@@ -179,7 +179,11 @@ impl Round {
             let message = "Pod sandbox changed, it will be killed and re-created.";
             self.shared.recorder.pod(pod, Severity::Normal, "SandboxChanged", message);
         }
-        let created = match isolation::of(&self.shared, pod, &self.observed).await {
+        let isolation = match bandwidth::check(&self.shared, pod).await {
+            Ok(()) => isolation::of(&self.shared, pod, &self.observed).await,
+            Err(why) => Err(why),
+        };
+        let created = match isolation {
             Ok(isolation) => {
                 let dns = self.dns();
                 for (reason, message) in dns.warnings {

@@ -11,6 +11,7 @@
 pub mod action;
 pub mod admission;
 pub mod allocation;
+mod bandwidth;
 pub mod conditions;
 pub mod env_files;
 pub mod execute;

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::path::Path;
 
-use api_objects::tree::{str_at, strings_at};
+use api_objects::tree::{list_at, str_at, strings_at};
 use json_tree::Value;
 use proto::cri::StatusResponse;
 
@@ -16,6 +16,8 @@ use super::{Runtime as _, RuntimeError};
 pub const PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
 /// Where Kontiki's packages, Debian, the plugins' own archives and RHEL install them.
 pub const PLUGIN_DIRS: [&str; 4] = ["/opt/kontiki/cni", "/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
+/// Where networks and service meshes install their plugins.
+pub const SHARED_PLUGIN_DIR: &str = "/opt/cni/bin";
 /// Where an installed node writes its CNI configuration.
 pub const NETWORKS_DIR: &str = "/etc/cni/net.d";
 /// The handlers besides runc that get a RuntimeClass of their name, with their programs.
@@ -38,6 +40,8 @@ pub struct Report {
     /// The folder from which it reads the CNI configuration.
     networks_dir: Option<String>,
     has_internal_loopback: bool,
+    /// Whether a plugin of its networks gets the bandwidth of pods.
+    pub(crate) limits_bandwidth: Option<bool>,
     /// The names of its handlers.
     pub handlers: Option<Vec<String>>,
 }
@@ -74,12 +78,23 @@ impl Report {
             true => config["containerd"]["runtimes"].as_object().map(|all| all.keys().cloned().collect()),
             false => Some(status.runtime_handlers.iter().map(|handler| handler.name.clone()).collect()),
         };
+        let has_bandwidth = |network: &Value| {
+            let mut plugins = list_at(&network["Config"], "Plugins").iter();
+            plugins.any(|plugin| plugin["Network"]["capabilities"]["bandwidth"] == true)
+        };
         Report {
+            limits_bandwidth: cni["Networks"].as_array().map(|networks| networks.iter().any(has_bandwidth)),
             plugin_dirs: strings_at(&cni, "PluginDirs").into_iter().map(str::to_owned).collect(),
             networks_dir: Some(str_at(&cni, "PluginConfDir").to_owned()).filter(|dir| !dir.is_empty()),
             has_internal_loopback: config["cni"]["useInternalLoopback"] == true,
             handlers,
         }
+    }
+
+    /// Whether the runtime finds a plugin, if it says where it looks.
+    pub(crate) fn finds(&self, plugin: &str) -> Option<bool> {
+        let has = |folder: &String| Path::new(folder).join(plugin).exists();
+        (!self.plugin_dirs.is_empty()).then(|| self.plugin_dirs.iter().any(has))
     }
 
     /// Whether the runtime cannot find a plugin of the built-in network. It reports NetworkReady nevertheless.
@@ -107,7 +122,7 @@ impl Report {
                 Some(other) => format!(
                     "copy them from {other}, or set bin_dir = \"{other}\" in containerd's configuration and restart it"
                 ),
-                None => "install the package containernetworking-plugins, and restart kontiki".to_owned(),
+                None => "install the package containernetworking-plugins (RHEL 10: kubernetes-cni), and restart kontiki".to_owned(),
             },
         })
     }
