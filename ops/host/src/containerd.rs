@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use command::shell;
-use nodeagent::runtime::report::{HANDLERS, PLUGIN_DIRS, PLUGINS};
+use nodeagent::runtime::report::{HANDLERS, PLUGIN_DIRS, PLUGINS, SHARED_PLUGIN_DIR};
 
 /// The image of the container that holds a pod's namespaces.
 const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10";
@@ -57,8 +57,13 @@ pub fn handlers() -> Vec<(&'static str, PathBuf)> {
 
 /// The folder that contains all CNI plugins that the network of pods needs.
 pub fn plugin_folder() -> Option<&'static Path> {
-    let is_complete = |folder: &&Path| PLUGINS.iter().all(|plugin| folder.join(plugin).exists());
-    PLUGIN_DIRS.into_iter().map(Path::new).find(is_complete)
+    // The shared folder comes last, because it may have copies from one of the others.
+    let others = PLUGIN_DIRS.into_iter().filter(|folder| *folder != SHARED_PLUGIN_DIR);
+    others.chain([SHARED_PLUGIN_DIR]).map(Path::new).find(|folder| has_plugins(folder))
+}
+
+pub(crate) fn has_plugins(folder: &Path) -> bool {
+    PLUGINS.iter().all(|plugin| folder.join(plugin).exists())
 }
 
 /// Whether the kernel of this host has AppArmor.

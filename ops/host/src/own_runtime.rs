@@ -5,15 +5,16 @@
 //! would continue to run there, beside their copies.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use command::failure::{Code, Failure, Step};
 use command::process::run;
 use command::shell;
-use nodeagent::runtime::report;
+use nodeagent::runtime::report::{self, SHARED_PLUGIN_DIR};
 use nodeagent::{leftovers, selinux};
 
+use crate::cni_plugins;
 use crate::containerd::{self, Setup};
 use crate::files::{UNIT as NODE_UNIT, replace};
 
@@ -31,8 +32,8 @@ const STATE: &str = "/run/kontiki-containerd";
 const PROXY: &str = "/etc/kontiki/proxy.env";
 /// The variables that the node has passed on. They precede those of [`PROXY`].
 pub(crate) const OF_RUNTIME: &str = "/var/lib/kontiki-containerd/proxy.env";
-/// Where the networks that users install put their plugins.
-const OTHER_PLUGINS: &str = "/opt/cni/bin";
+/// The record of the CNI plugins that the node has copied.
+const COPIES: &str = "/var/lib/kontiki-containerd/cni-plugins";
 /// How long containerd may take to answer. It first finds all its containers.
 const START_MAX: Duration = Duration::from_secs(60);
 const POLL_PAUSE: Duration = Duration::from_millis(50);
@@ -162,16 +163,17 @@ pub(crate) fn start(has_own_network: bool) -> Result<(), Failure> {
 
 /// Writes the configuration, and restarts containerd only if that has changed.
 fn apply(has_own_network: bool) -> Result<(), Failure> {
-    let setup = of_host(has_own_network)?;
+    let has_selinux = selinux::is_enabled() && selinux::knows_containers();
     for (folder, kind) in [(DIR, "container_var_lib_t"), (STATE, "container_var_run_t")] {
         // Pods in user namespaces pass through both folders.
         let mut builder = std::fs::DirBuilder::new();
         let created = std::os::unix::fs::DirBuilderExt::mode(builder.recursive(true), 0o711).create(folder);
         created.step(&format!("cannot create {folder}"))?;
-        if setup.has_selinux {
+        if has_selinux {
             selinux::label(Path::new(folder), kind);
         }
     }
+    let setup = of_host(plugins(has_own_network)?, has_selinux);
     let text = format!("# Kontiki replaces this file. Program, unit and proxy: {:016x}\n{setup}", inputs());
     if std::fs::read_to_string(CONFIG).ok().as_ref() != Some(&text) {
         std::fs::write(OUTDATED, "")
@@ -199,38 +201,46 @@ pub(crate) fn version() -> Option<String> {
     Some(output.split_whitespace().nth(2)?.trim_start_matches('v').to_owned())
 }
 
-fn of_host(has_own_network: bool) -> Result<Setup, Failure> {
-    let standard = containerd::plugin_folder();
-    if let Some(standard) = standard.filter(|_| !has_own_network) {
-        complete(Path::new(OTHER_PLUGINS), standard)
-            .step(&format!("cannot copy the CNI plugins to {OTHER_PLUGINS}"))?;
-    }
+fn of_host(plugins: &Path, has_selinux: bool) -> Setup {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    Ok(Setup {
+    Setup {
         root: Path::new(DIR).join("root"),
         state: STATE.into(),
         handler_state: STATE.into(),
         socket: SOCKET.into(),
-        plugins: standard.filter(|_| has_own_network).map_or_else(|| OTHER_PLUGINS.into(), PathBuf::from),
+        plugins: plugins.into(),
         networks: report::NETWORKS_DIR.into(),
         handlers: containerd::handlers(),
         has_systemd_cgroups: has_systemd_cgroups(),
         restricts_oom_score: !may_lower_oom_scores(&status),
         has_apparmor: containerd::has_apparmor(),
-        has_selinux: selinux::is_enabled() && selinux::knows_containers(),
-    })
+        has_selinux,
+    }
 }
 
-/// Adds the standard plugins that a folder lacks: containerd 1 reads one folder, and other networks call these plugins.
-/// They are copies, because an installer in a container cannot write through a link.
-fn complete(folder: &Path, standard: &Path) -> std::io::Result<()> {
-    for name in report::PLUGINS.into_iter().chain(["bandwidth", "tuning"]) {
-        let (from, to) = (standard.join(name), folder.join(name));
-        if from.exists() && to.symlink_metadata().is_err() {
-            replace(&to, 0o755, |path| std::fs::copy(&from, path).map(drop))?;
-        }
+/// Returns the folder in which containerd finds the standard CNI plugins and those of other programs. The built-in network
+/// also runs without the latter.
+fn plugins(has_own_network: bool) -> Result<&'static Path, Failure> {
+    let shared = Path::new(SHARED_PLUGIN_DIR);
+    let Some(standard) = containerd::plugin_folder().filter(|folder| *folder != shared) else {
+        return Ok(shared);
+    };
+    let copied = cni_plugins::complete(shared, standard, Path::new(COPIES));
+    if has_own_network && !containerd::has_plugins(shared) {
+        let error = copied.map_or_else(|error| error.to_string(), |()| "it has a broken link".to_owned());
+        tracing::warn!(
+            error,
+            "cannot copy the CNI plugins to {SHARED_PLUGIN_DIR}, so containerd does not search it"
+        );
+        return Ok(standard);
     }
-    Ok(())
+    match copied {
+        Err(error) if containerd::has_plugins(shared) => {
+            tracing::warn!(%error, "cannot update the CNI plugins in {SHARED_PLUGIN_DIR}");
+        }
+        copied => copied.step(&format!("cannot copy the CNI plugins to {SHARED_PLUGIN_DIR}"))?,
+    }
+    Ok(shared)
 }
 
 /// Root in a container often may not. `status` is the text of /proc/self/status.
@@ -288,6 +298,8 @@ pub(crate) fn remove(keep_images: bool) -> Result<(), Failure> {
             stopped?;
         }
     }
+    cni_plugins::remove(Path::new(SHARED_PLUGIN_DIR), Path::new(COPIES))
+        .step(&format!("cannot remove the copies of the CNI plugins from {SHARED_PLUGIN_DIR}"))?;
     for folder in [STATE].into_iter().chain((!keep_images).then_some(DIR)) {
         leftovers::remove_folder(Path::new(folder)).step(&format!("cannot remove {folder}"))?;
     }

@@ -39,7 +39,7 @@ const PROGRAMS: [(&str, &str); 6] = [
 pub(crate) fn check() -> Result<(), Failure> {
     let mut missing: Vec<(&str, &str)> =
         PROGRAMS.into_iter().filter(|(program, _)| shell::find(program).is_none()).collect();
-    if cni_folder().is_none() {
+    if containerd::plugin_folder().is_none() {
         missing.push(("CNI plugins", "containernetworking-plugins"));
     }
     if missing.is_empty() {
@@ -50,12 +50,7 @@ pub(crate) fn check() -> Result<(), Failure> {
     packages.dedup();
     Err(Failure::new(Code::Unfit, "host does not meet the requirements for a node")
         .why(format!("not found: {}", names.join(", ")))
-        .fix(format!("apt-get install {}", packages.join(" "))))
-}
-
-/// The directory that contains the CNI plugins.
-pub(crate) fn cni_folder() -> Option<&'static Path> {
-    containerd::plugin_folder()
+        .fix(kontiki_host::packages::advice(&packages)))
 }
 
 /// Starts containerd, and starts it again whenever it exits. Must be called inside the host's namespaces.
@@ -154,7 +149,7 @@ fn setup(host: &Host) -> Setup {
         state: dir.join("state"),
         handler_state: dir,
         socket: host.runtime_socket(),
-        plugins: cni_folder().map(Path::to_owned).unwrap_or_default(),
+        plugins: crate::plugin::PROGRAMS.into(),
         networks: host.dir().join("cni/net.d"),
         handlers: containerd::handlers(),
         has_systemd_cgroups: false,

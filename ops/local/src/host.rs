@@ -109,12 +109,12 @@ pub async fn ready(
 }
 
 /// Moves this process into the network and mount namespaces of a host. It must have a single thread.
-pub fn enter(host: &Host, settings: &Settings) -> Result<(), Failure> {
+pub fn enter(host: &Host) -> Result<(), Failure> {
     let net = File::open(host.namespace_file()).step("cannot open the host's network namespace")?;
     let mounts = File::open(host.mounts_file()).step("cannot open the host's mount namespace")?;
     setns(&net, CloneFlags::CLONE_NEWNET).step("cannot enter the host's network namespace")?;
     setns(&mounts, CloneFlags::CLONE_NEWNS).step("cannot enter the host's mount namespace")?;
-    if settings.cni == Cni::None { plugin::prepare(host) } else { Ok(()) }
+    plugin::prepare(host)
 }
 
 /// Reports that a step of the start has finished.

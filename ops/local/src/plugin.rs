@@ -1,5 +1,5 @@
-//! The folders of a host whose network is left to a CNI plugin. Published manifests write to the usual paths, so these lead
-//! to the folders that the host's containerd reads.
+//! The CNI folders of a host. The manifests of networks and service meshes write to the usual paths, so these lead to the
+//! folders that the host's containerd reads.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -7,8 +7,10 @@ use std::path::Path;
 use command::failure::{Failure, Step};
 use nix::mount::{MsFlags, mount};
 
-use crate::containerd;
 use crate::layout::Host;
+
+/// The folder of the CNI plugins inside a host.
+pub(crate) const PROGRAMS: &str = "/opt/cni/bin";
 
 /// Must be called inside the host's namespaces, where changes of these folders stay.
 ///
@@ -16,7 +18,7 @@ use crate::layout::Host;
 /// A folder cannot be created or mounted.
 pub fn prepare(host: &Host) -> Result<(), Failure> {
     share(&host.dir().join("cni/net.d"), "/etc/cni/net.d")?;
-    containerd::cni_folder().map_or(Ok(()), |programs| share(programs, "/opt/cni/bin"))
+    kontiki_host::containerd::plugin_folder().map_or(Ok(()), |programs| share(programs, PROGRAMS))
 }
 
 fn share(source: &Path, target: &str) -> Result<(), Failure> {

@@ -42,7 +42,11 @@ own() {
     shows "fail *does not serve CRI*" finding containerd --runtime-endpoint /run/containerd/containerd.sock
     shows "ok containerd $version *kontiki-containerd" finding containerd
     handler crun
-    kontiki install server
+    mkdir -p /opt/cni/bin && echo mesh >/opt/cni/bin/mesh
+    before=$(ls /opt/cni/bin)
+    kontiki install server --seccomp-default --pod-max-pids 500
+    shows '*"podPidsLimit":500*"seccompDefault":true*' kubectl get --raw /api/v1/nodes/own/proxy/configz
+    grep -qx 'bin_dir = "/opt/cni/bin"' /var/lib/kontiki-containerd/config.toml
     grep -q '^After=.* kontiki-containerd.service' $units/kontiki.service
     shows "ok containerd $version answers at /run/kontiki-containerd/containerd.sock" finding containerd
     shows "containerd://$version" field node/own .status.nodeInfo.containerRuntimeVersion
@@ -82,6 +86,7 @@ own() {
     shows "" find /var/lib/kontiki-containerd -mindepth 1
     shows "" grep -o /run/kontiki-containerd /proc/mounts
     for gone in /run/kontiki-containerd $units/kontiki-containerd.service; do [ ! -e $gone ]; done
+    [ "$(ls /opt/cni/bin)" = "$before" ]
     ctr version
 }
 

@@ -1,0 +1,89 @@
+//! Copies the standard CNI plugins into the folder in which other programs install theirs, because containerd 1 searches one
+//! folder. They are copies, because an installer in a container cannot write through a link.
+//!
+//! A record has the name, the size and the time of each copy. A file that is not in it belongs to another program, and is
+//! never replaced or removed.
+
+use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::files::replace;
+
+/// Adds the programs of `standard` that `folder` lacks, and renews the copies whose original has changed.
+pub(crate) fn complete(folder: &Path, standard: &Path, record: &Path) -> io::Result<()> {
+    let recorded = std::fs::read_to_string(record).unwrap_or_default();
+    for entry in std::fs::read_dir(standard)? {
+        let entry = entry?;
+        let (from, to) = (entry.path(), folder.join(entry.file_name()));
+        let Some(original) = from.metadata().ok().filter(|file| file.is_file() && file.mode() & 0o111 != 0)
+        else {
+            continue;
+        };
+        let wanted = line(&from, &original);
+        let present = to.symlink_metadata().ok().map(|file| line(&to, &file));
+        if present.is_some_and(|present| present == wanted || !recorded.lines().any(|own| own == present)) {
+            continue;
+        }
+        // The record comes first, so that an interrupted start leaves no copy that counts as another program's.
+        let mut file = std::fs::File::options().create(true).append(true).open(record)?;
+        writeln!(file, "{wanted}").and_then(|()| file.sync_all())?;
+        replace(&to, 0o755, |path| {
+            std::fs::copy(&from, path)?;
+            std::fs::File::open(path)?.set_modified(original.modified()?)
+        })?;
+    }
+    Ok(())
+}
+
+/// Removes the copies, and `folder` if nothing else is in it.
+pub(crate) fn remove(folder: &Path, record: &Path) -> io::Result<()> {
+    let Ok(recorded) = std::fs::read_to_string(record) else { return Ok(()) };
+    let files: Vec<PathBuf> =
+        std::fs::read_dir(folder).into_iter().flatten().flatten().map(|file| file.path()).collect();
+    for path in files {
+        let present = line(&path, &path.symlink_metadata()?);
+        if recorded.lines().any(|own| own == present) {
+            std::fs::remove_file(path)?;
+        }
+    }
+    // Both fail for a folder with other files.
+    let _ = std::fs::remove_dir(folder).and_then(|()| folder.parent().map_or(Ok(()), std::fs::remove_dir));
+    std::fs::remove_file(record)
+}
+
+/// Whole seconds, because file systems differ in the precision of their times.
+fn line(path: &Path, file: &std::fs::Metadata) -> String {
+    format!("{} {} {}", path.file_name().unwrap_or_default().display(), file.len(), file.mtime())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_follow_their_originals_and_the_plugins_of_others_stay() {
+        let root = tempfile::tempdir().expect("a directory");
+        let [folder, standard, record] = ["cni/bin", "standard", "record"].map(|name| root.path().join(name));
+        let put = |path: PathBuf, text: &str| {
+            replace(&path, 0o755, |path| std::fs::write(path, text)).expect("written");
+        };
+        let names = ["bridge", "istio-cni", "loopback", "portmap"];
+        let texts = || names.map(|name| std::fs::read_to_string(folder.join(name)).unwrap_or_default());
+        let release = |version: &str| {
+            for name in ["bridge", "loopback", "portmap"] {
+                put(standard.join(name), version);
+            }
+            complete(&folder, &standard, &record).expect("copied");
+        };
+        put(folder.join("loopback"), "cilium");
+        release("1.1");
+        assert_eq!(texts(), ["1.1", "", "cilium", "1.1"]);
+        put(folder.join("istio-cni"), "istio");
+        put(folder.join("portmap"), "calico");
+        release("1.10");
+        assert_eq!(texts(), ["1.10", "istio", "cilium", "calico"]);
+        remove(&folder, &record).expect("removed");
+        assert_eq!(texts(), ["", "istio", "cilium", "calico"]);
+    }
+}
