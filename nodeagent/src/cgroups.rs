@@ -54,6 +54,10 @@ pub struct Config {
     pub memory_bytes: u64,
     /// The part of `memory_bytes` that pods may not use.
     pub reserved_memory_bytes: u64,
+    /// Bytes of huge pages by the name of their resource.
+    pub huge_pages: BTreeMap<String, u64>,
+    /// Processes and threads that each pod may have.
+    pub pod_pids_max: Option<i64>,
 }
 
 /// The cgroups of all pods of a node.
@@ -62,6 +66,7 @@ pub struct Cgroups {
     tree: Tree,
     /// What all pods together may use.
     node: Limits,
+    pod_pids_max: Option<i64>,
     host: Host,
     /// Becomes ready when the cgroups above the pods exist.
     levels: OnceCell<()>,
@@ -77,12 +82,15 @@ impl Cgroups {
 
     pub(crate) fn below(mount: &Path, config: Config, driver: Driver) -> Self {
         let tree = Tree::at(mount);
+        let pages = config.huge_pages.iter().filter(|_| tree.has("hugetlb"));
+        let huge_pages: BTreeMap<String, u64> =
+            pages.filter_map(|(name, bytes)| Some((resources::page_size(name)?, *bytes))).collect();
         let host = Host {
             memory_bytes: config.memory_bytes,
             restrict_oom_score_adj: config.restrict_oom_score_adj,
             is_v2: tree.is_v2(),
             limits_swap: tree.limits_swap(),
-            page_sizes: tree.page_sizes(),
+            page_sizes: huge_pages.keys().cloned().collect(),
         };
         let node = Limits {
             cpu_shares: Some(resources::shares(config.allocatable_cpu_millis.into())),
@@ -90,10 +98,20 @@ impl Cgroups {
             memory: i64::try_from(config.memory_bytes.saturating_sub(config.reserved_memory_bytes)).ok(),
             pids: tree::pids_max(),
             cpu_quota: None,
-            huge_pages: host.page_sizes.iter().map(|size| (size.clone(), 0)).collect(),
+            huge_pages,
         };
+        // The kernel refuses a limit that is far above its own.
+        let pod_pids_max = config.pod_pids_max.map(|limit| limit.min(node.pids.unwrap_or(limit)));
         let names = Names { root: config.root, driver };
-        Cgroups { names, tree, node, host, levels: OnceCell::new(), burstable: Mutex::default() }
+        Cgroups {
+            names,
+            tree,
+            node,
+            pod_pids_max,
+            host,
+            levels: OnceCell::new(),
+            burstable: Mutex::default(),
+        }
     }
 
     /// Returns what the limits of containers depend on.
@@ -144,13 +162,18 @@ impl Cgroups {
         if !self.is_used() {
             return Ok(());
         }
+        if self.pod_pids_max.is_some() && !self.tree.has("pids") {
+            return Err(io::Error::other(
+                "cannot apply podPidsLimit: the host has no cgroup controller pids",
+            ));
+        }
         self.levels.get_or_try_init(|| self.create_levels()).await?;
         let class = resources::qos(pod);
         if class == Qos::Burstable {
             let request = resources::totals(pod).cpu_request;
             self.weigh_burstable(|pods| pods.insert(spec::uid(pod).to_owned(), request)).await?;
         }
-        let limits = resources::pod_limits(pod, &self.host.page_sizes);
+        let limits = Limits { pids: self.pod_pids_max, ..resources::pod_limits(pod, &self.host.page_sizes) };
         self.apply(&self.names.pod(class, spec::uid(pod)), &limits).await
     }
 
@@ -215,8 +238,12 @@ impl Cgroups {
         let root = self.names.level(Qos::Guaranteed);
         self.apply(&root, &Limits { cpu_shares: self.node.cpu_shares, ..Limits::default() }).await?;
         // Pods that already use more than a reduced limit must not keep others from starting.
-        if let Err(error) = self.apply(&root, &self.node).await {
-            tracing::warn!(%error, "failed to limit the resources of all pods together");
+        let pages = Limits { huge_pages: self.node.huge_pages.clone(), ..Limits::default() };
+        let others = Limits { huge_pages: BTreeMap::new(), ..self.node.clone() };
+        for limited in [self.apply(&root, &others).await, self.tree.write(&root, &pages)] {
+            if let Err(error) = limited {
+                tracing::warn!(%error, "failed to limit the resources of all pods together");
+            }
         }
         for class in [Qos::Burstable, Qos::BestEffort] {
             let lowest = Limits { cpu_shares: Some(resources::CPU_SHARES_MIN), ..Limits::default() };
@@ -276,14 +303,17 @@ mod tests {
     async fn files(version: u8, pods: &[(&str, Value)], shown: &str) -> Vec<String> {
         let mount = tempfile::tempdir().expect("a directory");
         if version == 2 {
-            std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory pids").expect("written");
+            std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory pids hugetlb")
+                .expect("written");
         }
-        for controller in ["cpu", "memory", "pids"].into_iter().filter(|_| version == 1) {
+        for controller in ["cpu", "memory", "pids", "hugetlb"].into_iter().filter(|_| version == 1) {
             std::fs::create_dir(mount.path().join(controller)).expect("created");
             std::fs::write(mount.path().join(controller).join("cgroup.procs"), "").expect("written");
         }
-        let options = Options::new("n", [10, 0, 0, 1].into());
-        let facts = HostFacts { cpu_millis: 4000, memory_bytes: 1 << 30, ..HostFacts::default() };
+        let mut options = Options::new("n", [10, 0, 0, 1].into());
+        options.kubelet.pod_pids_limit = 100;
+        let huge_pages = [("hugepages-2Mi".to_owned(), 128 << 20)].into();
+        let facts = HostFacts { cpu_millis: 4000, memory_bytes: 1 << 30, huge_pages, ..HostFacts::default() };
         let cgroups = Cgroups::below(mount.path(), facts.cgroup_config(&options), Driver::Cgroupfs);
         for (name, spec) in pods {
             let uid = name.trim_start_matches('-');
@@ -384,5 +414,34 @@ mod tests {
         ];
         assert_eq!(files(1, &pods, "memory.limit").await, memory);
         assert_eq!(files(1, &pods, "kubepods/pids.max").await.len(), 1);
+        assert_eq!(files(2, &pods, "poda/pids.max").await, ["kubepods/poda/pids.max 100"]);
+    }
+
+    /// Limits are hierarchical. With a limit of 0 for all pods, the first access to a huge page ended with SIGBUS.
+    #[tokio::test]
+    async fn all_pods_together_may_use_the_huge_pages_of_the_node() {
+        let container =
+            |name| json!({"name": name, "resources": {"limits": {"memory": "1Mi", "hugepages-2Mi": "4Mi"}}});
+        let database = json!({"initContainers": [container("i")], "containers": [container("c")],
+            "overhead": {"hugepages-2Mi": "2Mi"}});
+        let pods = [("a", database), ("b", pod(&json!({})))];
+        for (version, top, file) in [(1, "hugetlb/", "limit_in_bytes"), (2, "", "max")] {
+            let expected = [("besteffort/podb/", 0), ("burstable/poda/", 6 << 20), ("", 128 << 20)]
+                .map(|(cgroup, bytes)| format!("{top}kubepods/{cgroup}hugetlb.2MB.{file} {bytes}"));
+            assert_eq!(files(version, &pods, "hugetlb.").await, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn no_pod_starts_if_its_processes_cannot_be_limited() {
+        let mount = tempfile::tempdir().expect("a directory");
+        std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory").expect("written");
+        let mut options = Options::new("n", [10, 0, 0, 1].into());
+        options.kubelet.pod_pids_limit = 100;
+        let cgroups =
+            Cgroups::below(mount.path(), HostFacts::default().cgroup_config(&options), Driver::Cgroupfs);
+        let pod = json!({"metadata": {"uid": "a"}, "spec": pod(&json!({}))});
+        let refused = cgroups.set(&json_tree::from_value(pod).expect("a valid pod")).await;
+        assert!(refused.expect_err("no controller").to_string().contains("podPidsLimit"));
     }
 }

@@ -36,6 +36,10 @@ pub struct Kubelet {
     pub address: Option<IpAddr>,
     /// Taints that the Node object gets when it is registered for the first time.
     pub register_with_taints: Vec<Taint>,
+    /// Whether containers without a seccomp profile get that of the runtime.
+    pub seccomp_default: bool,
+    /// Processes and threads that each pod may have, if it is above zero.
+    pub pod_pids_limit: i64,
     kube_reserved: Reservation,
     system_reserved: Reservation,
     pub(crate) allowed_unsafe_sysctls: Vec<String>,
@@ -96,6 +100,8 @@ impl Default for Kubelet {
             fail_swap_on: false,
             address: None,
             register_with_taints: Vec::new(),
+            seccomp_default: false,
+            pod_pids_limit: -1,
             kube_reserved: Reservation::default(),
             system_reserved: Reservation::default(),
             allowed_unsafe_sysctls: Vec::new(),
@@ -328,12 +334,15 @@ mergeDefaultEvictionSettings: true\nevictionHard: {memory.available: 1Ki}";
         check("imageGCHighThresholdPercent: 70", "imageGCLowThresholdPercent must be less");
         check("shutdownGracePeriod: 30", "shutdownGracePeriod: 30 is not a duration");
         check(
-            "failSwap: true\nmaxpods: 3\nseccompDefault: true",
+            "failSwap: true\nmaxpods: 3\nregisterNode: false",
             "unknown field `failSwap` (nearest: `failSwapOn`); unknown field `maxpods` (nearest: `maxPods`); \
-             seccompDefault: true is not supported",
+             registerNode: false is not supported",
         );
         check("maxPods: -1\nfailSwapOn: 3", "; maxPods: invalid value");
-        check("podPidsLimit: 4096", "pods could still start any number of processes");
+        check("podPidsLimit: many", "podPidsLimit: invalid type");
+        let limited = parse("podPidsLimit: 4096\nseccompDefault: true").expect("valid");
+        assert_eq!((limited.pod_pids_limit, limited.seccomp_default), (4096, true));
+        assert!(limited.without_effect.is_empty());
         check("allowedUnsafeSysctls: [vm.swappiness]", "not known to be namespaced");
         check("registerWithTaints: [{key: a, effect: Never}]", "each entry of registerWithTaints");
         check("staticPodPath: /a\nstaticPodPath: /b", "already set");

@@ -43,6 +43,12 @@ pub(super) struct NodeFlags {
     /// Highest number of pods on the node.
     #[arg(long, default_value_t = MAX_PODS, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_pods: u32,
+    /// Highest number of processes and threads in each pod; -1 for no limit. Replaces podPidsLimit of --kubelet-config.
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pod_max_pids: Option<i64>,
+    /// Give the runtime's seccomp profile to containers that name none. Replaces seccompDefault of --kubelet-config.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    seccomp_default: Option<bool>,
     /// Resources that Kubernetes needs and pods may not request, such as cpu=100m,memory=256Mi.
     #[arg(long, value_name = "RESOURCES", value_parser = reserved)]
     kube_reserved: Option<Reserved>,
@@ -53,7 +59,7 @@ pub(super) struct NodeFlags {
     #[arg(long, value_name = "FILE", value_parser = kubelet)]
     kubelet_config: Option<Kubelet>,
     #[command(flatten)]
-    images: super::images::ImageFlags,
+    pub(super) images: super::images::ImageFlags,
     #[command(flatten)]
     features: Features,
 }
@@ -112,6 +118,9 @@ impl NodeFlags {
     fn profile(&self) -> Profile {
         let kube = self.kube_reserved.unwrap_or_default();
         let system = self.system_reserved.unwrap_or_default();
+        let mut kubelet = self.kubelet_config.clone().unwrap_or_default();
+        kubelet.pod_pids_limit = self.pod_max_pids.unwrap_or(kubelet.pod_pids_limit);
+        kubelet.seccomp_default = self.seccomp_default.unwrap_or(kubelet.seccomp_default);
         Profile {
             labels: self.labels.iter().map(|Label(key, value)| (key.clone(), value.clone())).collect(),
             taints: self.taints.clone(),
@@ -119,7 +128,7 @@ impl NodeFlags {
             pass_proxy: kontiki_host::install::proxy::pass_to_runtime,
             addressing: self.addresses.addressing(),
             max_pods: self.max_pods,
-            kubelet: self.kubelet_config.clone().unwrap_or_default(),
+            kubelet,
             reserved: Reserved {
                 cpu_millis: kube.cpu_millis.saturating_add(system.cpu_millis),
                 memory_bytes: kube.memory_bytes.saturating_add(system.memory_bytes),

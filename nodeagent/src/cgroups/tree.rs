@@ -4,7 +4,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::model::limits::{CPU_PERIOD_US, Limits};
-use crate::model::resources::page_size;
 
 /// The mounted hierarchies.
 #[derive(Debug)]
@@ -87,6 +86,10 @@ impl Tree {
             if matches!(controller, "pids" | "hugetlb") && !self.has(controller) {
                 continue;
             }
+            // Linux limits the reservations of huge pages from 5.7 on.
+            if file.contains(".rsvd.") && !directory.join(&file).exists() {
+                continue;
+            }
             let file = directory.join(file);
             std::fs::write(&file, value).map_err(|error| named(&file, &error))?;
         }
@@ -112,7 +115,8 @@ impl Tree {
         }
     }
 
-    fn has(&self, controller: &str) -> bool {
+    /// Whether the host has a controller.
+    pub fn has(&self, controller: &str) -> bool {
         match self {
             Tree::V1(_) => self.hierarchy(controller).is_some(),
             Tree::V2(mount) => {
@@ -146,22 +150,6 @@ impl Tree {
                 below(mount, own).join("memory.swap.max").exists()
             }
         }
-    }
-
-    /// Returns the sizes of huge pages that the kernel limits by cgroup.
-    pub fn page_sizes(&self) -> Vec<String> {
-        if !self.has("hugetlb") {
-            return Vec::new();
-        }
-        let entries = std::fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().flatten();
-        let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-        let sizes = names.filter_map(|name| {
-            let kib: i128 = name.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
-            Some(page_size(kib * 1024))
-        });
-        let mut sizes: Vec<String> = sizes.collect();
-        sizes.sort();
-        sizes
     }
 }
 
@@ -198,8 +186,14 @@ fn files(limits: &Limits, is_v2: bool) -> Vec<(&'static str, String, String)> {
         add("pids", "pids.max", "pids.max", pids.to_string());
     }
     for (size, bytes) in &limits.huge_pages {
-        let (v1, v2) = (format!("hugetlb.{size}.limit_in_bytes"), format!("hugetlb.{size}.max"));
-        add("hugetlb", &v1, &v2, bytes.to_string());
+        for counter in [format!("hugetlb.{size}"), format!("hugetlb.{size}.rsvd")] {
+            add(
+                "hugetlb",
+                &format!("{counter}.limit_in_bytes"),
+                &format!("{counter}.max"),
+                bytes.to_string(),
+            );
+        }
     }
     files
 }

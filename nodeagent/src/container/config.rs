@@ -27,8 +27,7 @@ pub struct ConfigInputs<'a> {
     pub resources: LinuxContainerResources,
     /// Name of the node that owns the container.
     pub node_name: &'a str,
-    /// Directory of the seccomp profiles that `type: Localhost` refers to.
-    pub seccomp_dir: &'a std::path::Path,
+    pub seccomp: security::Seccomp<'a>,
     /// Id of the container whose processes an ephemeral container sees.
     pub target: Option<String>,
     pub isolation: &'a Isolation,
@@ -47,7 +46,7 @@ pub fn config(
         .map(|(key, value)| KeyValue { key: key.clone(), value: value.clone().into_bytes() });
     let (image, isolation) = (Some(config_inputs.image), config_inputs.isolation);
     let mut security_context =
-        security::of_container(pod, container, image, config_inputs.seccomp_dir, isolation)?;
+        security::of_container(pod, container, image, config_inputs.seccomp, isolation)?;
     if let (Some(target), Some(namespaces)) = (config_inputs.target, &mut security_context.namespace_options)
     {
         security::join(namespaces, target);

@@ -11,7 +11,7 @@ use super::isolation::Isolation;
 use super::sysctls;
 use super::{NODE_LABEL, files, labels, security};
 use crate::Options;
-use crate::model::spec;
+use crate::model::{resources, spec};
 
 /// Returns the configuration. Only `attempt` may differ between two sandboxes of one pod.
 pub fn config(
@@ -35,6 +35,7 @@ pub fn config(
     let hostname =
         if spec::host_network(pod) { String::new() } else { files::hostname(pod, &options.cluster_domain) };
     let sysctls = spec::spec(pod).security_context.as_ref().and_then(|context| context.sysctls.clone());
+    let [overhead, resources] = resources::sandbox_resources(pod).map(Some);
     PodSandboxConfig {
         metadata: Some(PodSandboxMetadata {
             name: name.to_owned(),
@@ -56,8 +57,8 @@ pub fn config(
                 .into_iter()
                 .map(|Sysctl { name, value }| (sysctls::with_dots(&name), value))
                 .collect(),
-            overhead: None,
-            resources: None,
+            overhead,
+            resources,
         }),
     }
 }

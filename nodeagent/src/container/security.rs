@@ -37,6 +37,15 @@ const MASKED_PATHS: [&str; 12] = [
 /// Paths that an unprivileged container can read but not write.
 const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
+/// The settings of the node for seccomp.
+#[derive(Debug, Clone, Copy)]
+pub struct Seccomp<'a> {
+    /// Directory of the profiles that `type: Localhost` refers to.
+    pub directory: &'a std::path::Path,
+    /// Whether a container without a profile gets that of the runtime.
+    pub is_default: bool,
+}
+
 fn pod_context(pod: &Pod) -> PodSecurityContext {
     spec::spec(pod).security_context.clone().unwrap_or_default()
 }
@@ -170,7 +179,7 @@ pub fn of_container(
     pod: &Pod,
     container: &Container,
     image: Option<&Image>,
-    seccomp_dir: &std::path::Path,
+    node: Seccomp<'_>,
     isolation: &Isolation,
 ) -> Result<LinuxContainerSecurityContext, String> {
     let (shared, own) = (pod_context(pod), own_context(container));
@@ -220,7 +229,7 @@ pub fn of_container(
         seccomp: Some(seccomp(
             own.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref()),
             privileged,
-            seccomp_dir,
+            node,
         )?),
     })
 }
@@ -268,17 +277,18 @@ fn check_non_root(
 fn seccomp(
     wanted: Option<&SeccompProfile>,
     privileged: bool,
-    seccomp_dir: &std::path::Path,
+    node: Seccomp<'_>,
 ) -> Result<SecurityProfile, String> {
     if privileged {
         return Ok(profile(ProfileType::Unconfined));
     }
     match wanted.map(|wanted| (wanted.type_.as_str(), wanted.localhost_profile.as_deref())) {
+        None if node.is_default => Ok(profile(ProfileType::RuntimeDefault)),
         None | Some(("Unconfined", _)) => Ok(profile(ProfileType::Unconfined)),
         Some(("RuntimeDefault", _)) => Ok(profile(ProfileType::RuntimeDefault)),
         Some(("Localhost", Some(file))) if !file.is_empty() => Ok(SecurityProfile {
             profile_type: ProfileType::Localhost.into(),
-            localhost_ref: seccomp_dir.join(file).to_string_lossy().into_owned(),
+            localhost_ref: node.directory.join(file).to_string_lossy().into_owned(),
         }),
         Some(("Localhost", _)) => {
             Err("localhostProfile must be set if seccompProfile type is Localhost.".to_owned())
@@ -292,10 +302,27 @@ mod tests {
     use super::*;
     use json_tree::{Value, json};
 
+    fn node(is_default: bool) -> Seccomp<'static> {
+        Seccomp { directory: std::path::Path::new("/seccomp"), is_default }
+    }
+
+    #[test]
+    fn the_default_of_the_node_applies_to_containers_without_a_seccomp_profile() {
+        let unconfined = SeccompProfile { type_: "Unconfined".into(), localhost_profile: None };
+        for (wanted, privileged, is_default, expected) in [
+            (None, false, true, ProfileType::RuntimeDefault),
+            (None, false, false, ProfileType::Unconfined),
+            (None, true, true, ProfileType::Unconfined),
+            (Some(&unconfined), false, true, ProfileType::Unconfined),
+        ] {
+            assert_eq!(seccomp(wanted, privileged, node(is_default)), Ok(profile(expected)));
+        }
+    }
+
     fn of(pod: Value, isolation: &Isolation) -> LinuxContainerSecurityContext {
         let pod: Pod = json_tree::from_value(pod).expect("a pod");
         let container = &spec::main_containers(&pod)[0];
-        of_container(&pod, container, None, std::path::Path::new("/seccomp"), isolation).expect("a context")
+        of_container(&pod, container, None, node(false), isolation).expect("a context")
     }
 
     /// The container's own profile counts more than its annotation, and the annotation more than the pod's profile.
@@ -349,7 +376,7 @@ mod tests {
         let pod = json!({"spec": {"containers": [{"name": "c", "securityContext": security}]}});
         let pod: Pod = json_tree::from_value(pod).expect("a pod");
         let image = Image { uid: uid.map(|value| Int64Value { value }), ..Image::default() };
-        let (container, profiles) = (&spec::main_containers(&pod)[0], std::path::Path::new("/seccomp"));
+        let (container, profiles) = (&spec::main_containers(&pod)[0], node(false));
         of_container(&pod, container, Some(&image), profiles, &Isolation::default())
     }
 

@@ -100,6 +100,8 @@ impl HostFacts {
             allocatable_cpu_millis: self.allocatable_cpu(),
             memory_bytes: self.memory_bytes,
             reserved_memory_bytes: options.reserved.memory_bytes,
+            huge_pages: self.huge_pages.clone(),
+            pod_pids_max: Some(options.kubelet.pod_pids_limit).filter(|limit| *limit > 0),
         }
     }
 }
@@ -109,6 +111,9 @@ fn reserved_cpus(options: &Options, machine: &Machine) -> BTreeSet<u32> {
     let all = machine.cpus.iter().map(|cpu| cpu.id);
     let named: BTreeSet<u32> =
         all.clone().filter(|cpu| options.kubelet.reserved_cpus.0.contains(cpu)).collect();
+    if named.len() < options.kubelet.reserved_cpus.0.len() {
+        tracing::warn!(reserved = ?named, "reservedSystemCPUs names CPUs that this host does not have");
+    }
     if !named.is_empty() || options.kubelet.cpu_manager_policy == CpuPolicy::None {
         return named;
     }

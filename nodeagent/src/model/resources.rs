@@ -2,7 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/cm`, `pkg/kubelet/qos`, `pkg/apis/core/v1/helper/qos`.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use api_objects::pod_resources::{self, InitContainer, ResourceList};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
@@ -178,17 +178,45 @@ fn huge_pages<'a>(
     let declared = all.flat_map(|own| list(own, kind).into_iter().flatten());
     declared
         .filter_map(|(name, quantity)| {
-            let size = page_size(millis(name.strip_prefix(HUGE_PAGES)?)? / 1000);
-            Some((size, u64::try_from(millis(&quantity.0)? / 1000).ok()?))
+            Some((page_size(name)?, u64::try_from(millis(&quantity.0)? / 1000).ok()?))
         })
         .collect()
 }
 
-/// Returns the size of a huge page in the kernel's spelling.
-pub fn page_size(bytes: i128) -> String {
+/// Returns the size of the pages of a resource such as `hugepages-2Mi` in the kernel's spelling.
+pub fn page_size(resource: &str) -> Option<String> {
     const UNITS: [(i128, &str); 3] = [(1 << 30, "GB"), (1 << 20, "MB"), (1 << 10, "KB")];
-    let unit = UNITS.iter().find(|(unit, _)| bytes >= *unit);
-    unit.map_or_else(|| format!("{bytes}B"), |(unit, name)| format!("{}{name}", bytes / unit))
+    let bytes = millis(resource.strip_prefix(HUGE_PAGES)?)? / 1000;
+    UNITS.iter().find(|(unit, _)| bytes >= *unit).map(|(unit, name)| format!("{}{name}", bytes / unit))
+}
+
+/// Returns the overhead of the pod's runtime class, and the needs of the pod without it. Runtimes such as Kata derive the
+/// size of a virtual machine from them.
+pub fn sandbox_resources(pod: &Pod) -> [LinuxContainerResources; 2] {
+    let convert = |cpu_request, cpu_limit: i128, memory: i128| LinuxContainerResources {
+        cpu_period: if cpu_limit == 0 { 0 } else { CPU_PERIOD_US },
+        cpu_quota: if cpu_limit == 0 { 0 } else { quota(cpu_limit) },
+        cpu_shares: shares(cpu_request),
+        memory_limit_in_bytes: i64::try_from(bytes(memory)).unwrap_or(i64::MAX),
+        ..LinuxContainerResources::default()
+    };
+    let pod_level = spec::spec(pod).resources.as_ref();
+    let total = |kind, name| amount(pod_level, kind, name).unwrap_or_else(|| of_containers(pod, kind, name));
+    let needs = convert(
+        total(ListKind::Requests, "cpu"),
+        total(ListKind::Limits, "cpu"),
+        total(ListKind::Limits, "memory"),
+    );
+    match spec::spec(pod).overhead {
+        Some(_) => [convert(overhead(pod, "cpu"), overhead(pod, "cpu"), overhead(pod, "memory")), needs],
+        None => [LinuxContainerResources::default(), needs],
+    }
+}
+
+/// Returns the overhead of the pod's runtime class for a resource, in thousandths.
+fn overhead(pod: &Pod, resource: &str) -> i128 {
+    let declared = spec::spec(pod).overhead.as_ref().and_then(|all| all.get(resource));
+    declared.and_then(|quantity| millis(&quantity.0)).unwrap_or(0)
 }
 
 /// CPU in thousandths of a core and memory in bytes that apply to a container; zero where nothing is declared.
@@ -370,23 +398,22 @@ pub fn summary(pod: &Pod) -> ResourceRequirements {
 /// Returns the limits of the pod's cgroup, which apply to all of its containers together.
 pub fn pod_limits(pod: &Pod, page_sizes: &[String]) -> Limits {
     let totals = totals(pod);
-    let requirements = spec::containers(pod).map(|(_, container)| container.resources.as_ref());
-    let mut declared = BTreeMap::new();
-    for own in requirements {
-        for (size, bytes) in huge_pages(std::iter::once(own), ListKind::Requests) {
-            *declared.entry(size).or_insert(0) += bytes;
+    let pod_level = spec::spec(pod).resources.as_ref();
+    let all = spec::containers(pod).map(|(_, container)| container.resources.as_ref()).chain([pod_level]);
+    let lists = all.map(|own| list(own, ListKind::Limits)).chain([spec::spec(pod).overhead.as_ref()]);
+    let mut huge_pages: BTreeMap<String, u64> = page_sizes.iter().map(|size| (size.clone(), 0)).collect();
+    for name in lists.flatten().flat_map(BTreeMap::keys) {
+        if let Some(limit) = page_size(name).and_then(|size| huge_pages.get_mut(&size)) {
+            let own = amount(pod_level, ListKind::Limits, name);
+            let own = own.unwrap_or_else(|| of_containers(pod, ListKind::Limits, name));
+            *limit = u64::try_from((own + overhead(pod, name)) / 1000).unwrap_or(0);
         }
     }
-    declared.extend(huge_pages(std::iter::once(spec::spec(pod).resources.as_ref()), ListKind::Requests));
-    let sizes: BTreeSet<&String> = page_sizes.iter().collect();
     Limits {
         cpu_shares: Some(shares(totals.cpu_request)),
         cpu_quota: totals.cpu_limit.map(quota),
         memory: totals.memory_limit.and_then(|limit| i64::try_from(limit).ok()),
         pids: None,
-        huge_pages: sizes
-            .into_iter()
-            .map(|size| (size.clone(), declared.get(size).copied().unwrap_or(0)))
-            .collect(),
+        huge_pages,
     }
 }

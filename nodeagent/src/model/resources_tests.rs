@@ -93,6 +93,20 @@ fn huge_pages_and_swap_are_limited_where_the_kernel_can() {
 }
 
 #[test]
+fn the_sandbox_has_the_needs_of_its_containers_and_the_overhead_apart() {
+    let own = json!({"limits": {"cpu": "500m", "memory": "1Mi"}});
+    let mut pod = pod(&Value::Null, &[own.clone(), own]);
+    let sizes = |pod: &Pod| {
+        resources::sandbox_resources(pod)
+            .map(|own| (own.cpu_shares, own.cpu_quota, own.memory_limit_in_bytes))
+    };
+    assert_eq!(sizes(&pod), [(0, 0, 0), (1024, 100_000, 2 << 20)]);
+    pod.spec.get_or_insert_default().overhead =
+        json_tree::from_value(json!({"cpu": "250m", "memory": "4Mi"})).ok();
+    assert_eq!(sizes(&pod), [(256, 25_000, 4 << 20), (1024, 100_000, 2 << 20)]);
+}
+
+#[test]
 fn containers_that_requested_little_are_killed_first() {
     let score = |level: &Value, own: Value, node: &Host| {
         let pod = pod(level, &[own, json!({})]);

@@ -13,6 +13,7 @@ use super::round::{Round, START_RETRY, Update};
 use super::{env_files, isolation, pull, stop};
 use crate::container::env::{self, Environment, Sources};
 use crate::container::isolation::Isolation;
+use crate::container::security::Seccomp;
 use crate::container::{config, files, sandbox};
 use crate::events::Severity;
 use crate::hardware::{claims, cpusets, grant};
@@ -249,7 +250,7 @@ fn describe(
         mounts: mounts(round, container, attempt, inputs)?,
         resources: resources::container_resources(&round.pod, container, shared.cgroups.host()),
         node_name: &shared.options.node_name,
-        seccomp_dir: &seccomp_dir,
+        seccomp: Seccomp { directory: &seccomp_dir, is_default: shared.options.kubelet.seccomp_default },
         target: target(round, container)?,
         isolation: inputs.isolation,
     };

@@ -42,6 +42,8 @@ fn configuration(options: &Options) -> Value {
         "clusterDomain": options.cluster_domain,
         "clusterDNS": options.cluster_dns,
         "maxPods": options.max_pods,
+        "seccompDefault": options.kubelet.seccomp_default,
+        "podPidsLimit": options.kubelet.pod_pids_limit,
         "podCIDR": options.pod_cidrs.join(","),
         "resolvConf": options.resolv_conf,
         "containerRuntimeEndpoint": options.runtime_endpoint,

@@ -14,7 +14,7 @@ fn acting() -> String {
         evictionPressureTransitionPeriod mergeDefaultEvictionSettings imageGCHighThresholdPercent imageGCLowThresholdPercent
         imageMinimumGCAge imageMaximumGCAge cpuManagerPolicy reservedSystemCPUs memoryManagerPolicy
         reservedMemory{{numaNode limits{{memory}}}} topologyManagerPolicy topologyManagerScope shutdownGracePeriod
-        shutdownGracePeriodCriticalPods maxPods resolvConf failSwapOn allowedUnsafeSysctls address
+        shutdownGracePeriodCriticalPods maxPods resolvConf failSwapOn allowedUnsafeSysctls address seccompDefault podPidsLimit
         kubeReserved{{cpu memory ephemeral-storage pid}} systemReserved{{cpu memory ephemeral-storage pid}}
         registerWithTaints{{key value effect timeAdded}}"
     )
@@ -34,9 +34,9 @@ const WITHOUT_EFFECT: &str = "
     iptablesDropBit iptablesMasqueradeBit kernelMemcgNotification kubeAPIBurst kubeAPIQPS kubeReservedCgroup kubeletCgroups
     localStorageCapacityIsolation makeIPTablesUtilChains maxOpenFiles maxParallelImagePulls memoryReservationPolicy
     memoryThrottlingFactor nodeLeaseDurationSeconds nodeStatusMaxImages nodeStatusReportFrequency nodeStatusUpdateFrequency
-    oomScoreAdj podCIDR podLogsDir podPidsLimit podsPerCore port preloadedImagesVerificationAllowlist protectKernelDefaults
+    oomScoreAdj podCIDR podLogsDir podsPerCore port preloadedImagesVerificationAllowlist protectKernelDefaults
     providerID qosReserved readOnlyPort registerNode registryBurst registryPullQPS rotateCertificates runOnce
-    runtimeRequestTimeout seccompDefault serializeImagePulls serverTLSBootstrap showHiddenMetricsForVersion
+    runtimeRequestTimeout serializeImagePulls serverTLSBootstrap showHiddenMetricsForVersion
     shutdownGracePeriodByPodPriority singleProcessOOMKill staticPodURL staticPodURLHeader streamingConnectionIdleTimeout
     syncFrequency systemCgroups systemReservedCgroup tlsCertFile tlsCipherSuites tlsCurvePreferences tlsMinVersion
     tlsPrivateKeyFile topologyManagerPolicyOptions volumePluginDir volumeStatsAggPeriod";
@@ -47,7 +47,7 @@ const INNER_WITHOUT_EFFECT: [&str; 3] = ["pid", "containerfs.available", "contai
 /// A field, the values with which it would protect something, and what the node would do in spite of them.
 type Protection = (&'static str, fn(&Value) -> bool, &'static str);
 
-const PROTECTIONS: [Protection; 9] = [
+const PROTECTIONS: [Protection; 7] = [
     ("/enableServer", |value| value == false, "the node would still listen on port 10250"),
     (
         "/enableDebuggingHandlers",
@@ -58,8 +58,6 @@ const PROTECTIONS: [Protection; 9] = [
     ("/authentication/webhook/enabled", |value| value == false, "the node would still accept tokens"),
     ("/tlsMinVersion", |value| value == "VersionTLS13", "the node would still accept TLS 1.2"),
     ("/registerNode", |value| value == false, "the node would still register itself and get pods"),
-    ("/seccompDefault", |value| value == true, "pods without a seccompProfile would still run unconfined"),
-    ("/podPidsLimit", |value| value.as_i64() > Some(0), "pods could still start any number of processes"),
     (
         "/imagePullCredentialsVerificationPolicy",
         |value| value == "AlwaysVerify" || value == "NeverVerifyAllowlistedImages",

@@ -32,9 +32,12 @@ pub fn run() {
         let mut options = Options::new("node-a", [127, 0, 0, 1].into());
         options.kubelet = options.kubelet.on_shared_disk();
         options.pod_cidrs = vec!["10.244.1.0/24".into()];
+        options.kubelet.pod_pids_limit = 100;
+        std::fs::write("/proc/sys/vm/nr_hugepages", "3").expect("the machine has huge pages");
         let agent =
             tokio::spawn(nodeagent::run(api.client(), options, crate::rules::POD_RULES, stop.clone()));
         classes(&api).await;
+        huge_pages(&api).await;
         resize::resize(&api, Path::new(RUNTIME)).await;
         stop.cancel();
         agent.await.expect("no panic").expect("the agent runs");
@@ -97,6 +100,27 @@ async fn classes(api: &Api) {
         assert!(!Path::new(ROOT).join(slice).exists(), "{slice} is left");
     }
     assert_eq!(read("kubepods-burstable.slice/cpu.weight"), "1\n");
+}
+
+/// The kernel gives a pod the two pages that it requests, and refuses the third one of the node.
+async fn huge_pages(api: &Api) {
+    let limits = json!({"memory": "32Mi", "hugepages-2Mi": "4Mi"});
+    let mut pod = pod("huge", &json!({"requests": limits, "limits": limits}));
+    pod["spec"]["volumes"] = json!([{"name": "pages", "emptyDir": {"medium": "HugePages"}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "pages", "mountPath": "/pages"}]);
+    api.put(PODS, pod);
+    let id = eventually(api, &format!("{PODS}/huge"), "the pod is ready", |pod| {
+        let id =
+            pod["status"]["containerStatuses"][0]["containerID"].as_str()?.strip_prefix("containerd://")?;
+        (condition(pod, "Ready") == Some("True")).then(|| id.to_owned())
+    })
+    .await;
+    let script = "for page in 1 2 3; do busybox fallocate -l 2097152 /pages/$page 2>/dev/null && echo $page; done; true";
+    assert_eq!(exec(Path::new(RUNTIME), &id, &["sh", "-c", script]).await, "1\n2\n");
+    assert_eq!(read("hugetlb.2MB.max"), format!("{}\n", 6 << 20));
+    assert_eq!(read("kubepods-burstable.slice/kubepods-burstable-podhuge_1.slice/pids.max"), "100\n");
+    api.delete(&format!("{PODS}/huge"), 1);
+    eventually(api, &format!("{PODS}/huge"), "the pod is deleted", |pod| pod.is_null().then_some(())).await;
 }
 
 fn read(file: &str) -> String {
