@@ -202,8 +202,25 @@ pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
     Ok(())
 }
 
-/// The prepared devices that a container uses.
+/// A prepared device that a container uses.
+pub(super) struct UsedDevice {
+    pub(super) claim: String,
+    pub(super) driver: String,
+    /// Empty if an earlier agent has prepared the device.
+    pub(super) name: DeviceName,
+    pub(super) cdi: Vec<String>,
+}
+
+/// The names for the runtime of the prepared devices that a container uses.
 pub fn devices(shared: &Shared, pod: &Pod, container: &Container) -> Result<Vec<CdiDevice>, String> {
+    names(pod)?;
+    let all: BTreeSet<String> =
+        used_by(shared, pod, container)?.into_iter().flat_map(|used| used.cdi).collect();
+    Ok(all.into_iter().map(|name| CdiDevice { name }).collect())
+}
+
+/// A pod whose claims are not all created has no devices yet.
+pub(super) fn used_by(shared: &Shared, pod: &Pod, container: &Container) -> Result<Vec<UsedDevice>, String> {
     let own = container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
     let mut wanted: Vec<(&str, &str)> =
         own.map(|claim| (claim.name.as_str(), claim.request.as_deref().unwrap_or_default())).collect();
@@ -217,16 +234,24 @@ pub fn devices(shared: &Shared, pod: &Pod, container: &Container) -> Result<Vec<
             .filter(|one| one.container_name == container.name)
             .map(|one| ("", one.request_name.as_str())),
     );
-    let mut all = BTreeSet::new();
-    for (in_pod, name) in names(pod)? {
-        let record = shared.state.all::<ClaimRecord>(&format!("{}/{name}/", spec::uid(pod)))?;
-        for (requests, cdi) in record.into_iter().flat_map(|(_, record)| record.devices) {
-            if wanted.iter().any(|(claim, request)| *claim == in_pod && serves(&requests, request)) {
-                all.extend(cdi);
+    let mut all = Vec::new();
+    for (in_pod, claim) in names(pod).unwrap_or_default() {
+        for (key, record) in shared.state.all::<ClaimRecord>(&format!("{}/{claim}/", spec::uid(pod)))? {
+            let NamesRecord(names) = shared.state.get(&key)?.unwrap_or_default();
+            let names = names.into_iter().chain(std::iter::repeat_with(DeviceName::default));
+            for ((requests, cdi), name) in record.devices.into_iter().zip(names) {
+                if wanted.iter().any(|(named, request)| *named == in_pod && serves(&requests, request)) {
+                    all.push(UsedDevice {
+                        claim: claim.to_owned(),
+                        driver: record.driver.clone(),
+                        name,
+                        cdi,
+                    });
+                }
             }
         }
     }
-    Ok(all.into_iter().map(|name| CdiDevice { name }).collect())
+    Ok(all)
 }
 
 /// Whether a container that names this request, or none, gets a device that the driver has prepared for `requests`.

@@ -3,7 +3,7 @@
 //!
 //! `plan` chooses from the layout that `host::machine` has read. `grant` records the choice for each pod and applies it
 //! to containers. The scheduler has chosen the devices of ResourceClaims; `claims` asks their drivers to prepare them.
-//! `health` reports the state of both kinds of devices.
+//! `health` reports the state of both kinds of devices, and `pod_resources` tells other programs what each container has.
 //!
 //! Upstream: `pkg/kubelet/cm/cpumanager`, `pkg/kubelet/cm/memorymanager`, `pkg/kubelet/cm/devicemanager`, `pkg/kubelet/cm/topologymanager`.
 
@@ -12,3 +12,4 @@ pub mod cpusets;
 pub mod grant;
 pub mod health;
 mod plan;
+pub mod pod_resources;

@@ -7,16 +7,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use prost::Message as _;
 use proto::plugins::{Register, Stock, Wishes};
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
+use tonic::Status;
 
-use super::kubelet_socket;
 use super::registry::{ARRIVAL_MAX, Socket};
-use crate::grpc;
+use crate::grpc::{self, server};
 use crate::state::{Record, State};
 
 pub const HEALTHY: &str = "Healthy";
@@ -105,19 +107,14 @@ impl Devices {
             }
         };
         let (sender, mut accepted) = mpsc::channel(PLUGINS_MAX);
-        let accept = |request: Register| match request.version.as_str() {
-            "v1beta1" if is_resource(&request.resource) => {
-                sender.try_send(request).map_err(|_| "too many registrations")
-            }
-            "v1beta1" => Err("the resource name is invalid; it must have the form example.com/name"),
-            _ => Err("the only supported version is v1beta1"),
-        };
+        let methods: server::Methods =
+            Arc::new(move |method, request| std::future::ready(register(&method, request, &sender)).boxed());
         let mut tasks = FuturesUnordered::new();
         loop {
             tokio::select! {
                 Some(()) = tasks.next() => {}
                 connection = listener.accept(), if tasks.len() < PLUGINS_MAX => match connection {
-                    Ok((stream, _)) => tasks.push(kubelet_socket::serve(stream, &accept).map(drop).boxed()),
+                    Ok((stream, _)) => tasks.push(server::serve(stream, Arc::clone(&methods)).boxed()),
                     Err(_) => tokio::time::sleep(ATTEMPTS.1).await,
                 },
                 Some(plugin) = accepted.recv(), if tasks.len() < PLUGINS_MAX => {
@@ -135,6 +132,25 @@ impl Devices {
     }
 }
 
+/// Answers the one call that device plugins make.
+fn register(method: &str, request: Bytes, accepted: &mpsc::Sender<Register>) -> Result<Vec<u8>, Status> {
+    if method != "/v1beta1.Registration/Register" {
+        return Err(server::unknown(method));
+    }
+    let result =
+        Register::decode(request).map_err(|_| "cannot decode the request").and_then(|request| match request
+            .version
+            .as_str()
+        {
+            "v1beta1" if is_resource(&request.resource) => {
+                accepted.try_send(request).map_err(|_| "too many registrations")
+            }
+            "v1beta1" => Err("the resource name is invalid; it must have the form example.com/name"),
+            _ => Err("the only supported version is v1beta1"),
+        });
+    result.map(|()| Vec::new()).map_err(Status::invalid_argument)
+}
+
 impl Registration<'_> {
     async fn watch(&self) -> Result<(), String> {
         let Registration(devices, resource, socket) = self;
@@ -146,7 +162,7 @@ impl Registration<'_> {
             }
         };
         devices.state.put(resource, Some(&ResourceRecord)).await?;
-        let text = |status: tonic::Status| status.message().to_owned();
+        let text = |status: Status| status.message().to_owned();
         let mut lists =
             grpc::server_streaming(socket.0.clone(), "/v1beta1.DevicePlugin/ListAndWatch", Vec::new())
                 .await

@@ -7,5 +7,4 @@
 
 pub mod devices;
 pub mod health;
-mod kubelet_socket;
 pub mod registry;

@@ -1,7 +1,12 @@
 #!/bin/bash
-# Device plugins, ResourceClaims and exclusive CPUs.
+# Device plugins, ResourceClaims and exclusive CPUs, and what the PodResources API says about them.
 
-configure 'cpuManagerPolicy: static, memoryManagerPolicy: Static, topologyManagerPolicy: single-numa-node'
+SETTINGS='cpuManagerPolicy: static, memoryManagerPolicy: Static, topologyManagerPolicy: single-numa-node,
+  seccompDefault: true, podPidsLimit: 40'
+# shellcheck source=tests/nodes/scenarios/chained.sh
+. "$HERE/chained.sh"
+
+assigned() { on server-0 /usr/bin/python3 -B "$HERE/programs/podresources.py" "$@"; }
 widgets() { field node/server-0 '.status.allocatable.test\.io/widget} of {.status.capacity.test\.io/widget'; }
 shows '*the resource name is invalid*' on server-0 /usr/bin/python3 -B "$HERE/programs/devices.py" cpu
 serve server-0 devices test.io/widget
@@ -15,6 +20,10 @@ shows 'bc' kubectl exec first -c main -- sh -c 'test -c /dev/widget && echo $WID
 kill "$plugin"
 crash server-0
 shows '0 of 0' widgets
+shows 'pods first
+node*memory=*Mi
+first/main test.io/widget=b test.io/widget=c
+pod other in namespace default not found' assigned first other
 serve server-0 devices test.io/widget
 pod second 'resources: {limits: {test.io/widget: 1}}'
 shows 'a' kubectl exec second -- sh -c 'echo $WIDGETS'
@@ -23,6 +32,7 @@ shows '*Insufficient test.io/widget*' kubectl events --for pod/third
 remove pod first
 shows 'bc' kubectl exec third -- sh -c 'echo $WIDGETS'
 shows $'start bc\nstart bc\nstart a\nstart bc' cat server-0.calls
+shows $'pods second third\nnode test.io/widget=a test.io/widget=b test.io/widget=c [cm]*' assigned
 
 # A running container leaves the CPU that another one gets, and returns afterwards.
 if [ "$(nproc)" -ge 2 ]; then
@@ -30,6 +40,7 @@ if [ "$(nproc)" -ge 2 ]; then
     pod pinned 'resources: {limits: {cpu: 1, memory: 64Mi}}'
     shows '1' kubectl exec pinned -- nproc
     shows "$((all - 1))" kubectl exec second -- nproc
+    shows '*node * cpus=*pinned/main cpus=1 memory=64Mi' assigned pinned
     cpus() { kubectl exec "$1" -- grep Cpus_allowed_list /proc/1/status; }
     test "$(cpus pinned)" != "$(cpus second)"
     remove pod pinned
@@ -52,9 +63,11 @@ shows '*DRA driver test.io is not registered*' kubectl events
 serve server-0 claims
 runs left
 runs right
+shows '*right/main default/card=test.io/cards/card' assigned right
 remove pod left
 shows 'prepare card' uniq server-0.calls
 slice 'taints: [{key: broken, effect: NoExecute}]'
 shows '*NotFound*' kubectl get pod right
 shows $'prepare card\nunprepare card' uniq server-0.calls
 shows '' field resourceclaim/card '.status.allocation}{.metadata.finalizers'
+is_chained

@@ -5,7 +5,7 @@ import wire
 
 def answer(verb, claim):
     print(verb, claim.text(3))
-    return {1: {1: claim.text(2), 2: {}}}
+    return {1: {1: claim.text(2), 2: {1: {2: "cards", 3: "card"}} if verb == "prepare" else {}}}
 
 
 methods = {

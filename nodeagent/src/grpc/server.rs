@@ -1,0 +1,94 @@
+//! Serves unary gRPC calls on the Unix sockets of the agent.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::UnixStream;
+use tonic::{Request, Response, Status};
+
+use super::{RawCodec, headers};
+
+/// Size limit of a request. Those of all methods consist of a few names.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// Calls at a time on one connection. The client queues further ones.
+const CALLS_MAX: u32 = 16;
+
+/// Returns the encoded response for the path of a method and its encoded request.
+pub(crate) type Methods =
+    Arc<dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Vec<u8>, Status>> + Send + Sync>;
+
+/// Serves a connection until it ends.
+pub(crate) async fn serve(stream: UnixStream, methods: Methods) {
+    let (from_client, to_client) = stream.into_split();
+    let (rewritten, to_server) = tokio::io::duplex(REQUEST_BYTES_MAX);
+    let service = hyper::service::service_fn(move |request| call(Arc::clone(&methods), request));
+    let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+    let connection = builder
+        .max_concurrent_streams(CALLS_MAX)
+        .serve_connection(TokioIo::new(tokio::io::join(rewritten, to_client)), service);
+    let ended = tokio::select! {
+        ended = connection => ended.map_err(io::Error::other),
+        ended = headers::rewrite(from_client, to_server) => ended,
+    };
+    if let Some(error) = ended.err().filter(|error| error.kind() != io::ErrorKind::UnexpectedEof) {
+        tracing::debug!(%error, "a gRPC connection has failed");
+    }
+}
+
+/// Returns the error for a method that the socket does not have.
+pub(crate) fn unknown(method: &str) -> Status {
+    Status::unimplemented(format!("unknown method {method}"))
+}
+
+async fn call(
+    methods: Methods,
+    request: http::Request<Incoming>,
+) -> Result<http::Response<tonic::body::Body>, Infallible> {
+    let method = request.uri().path().to_owned();
+    let service = tower::service_fn(move |request: Request<Bytes>| {
+        let response = methods(method.clone(), request.into_inner());
+        async move { response.await.map(Response::new) }
+    });
+    let mut server = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(REQUEST_BYTES_MAX);
+    Ok(server.unary(service, request).await)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::grpc::{unary, unix};
+
+    /// The client compresses its headers, and the responses exceed the window of HTTP/2.
+    #[tokio::test]
+    async fn one_connection_serves_several_methods_with_large_responses() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join("socket");
+        let listener = tokio::net::UnixListener::bind(&path).expect("bound");
+        let methods: Methods = Arc::new(|method, request| {
+            let response = match method.as_str() {
+                "/v1.Test/Repeat" => Ok(request.repeat(1 << 20)),
+                _ => Err(unknown(&method)),
+            };
+            std::future::ready(response).boxed()
+        });
+        tokio::spawn(async move { serve(listener.accept().await.expect("a client").0, methods).await });
+        let channel = unix(path);
+        let call = |method, request| unary(channel.clone(), method, request, Duration::from_secs(100));
+        for _ in 0..2 {
+            assert_eq!(call("/v1.Test/Repeat", vec![7; 3]).await.expect("a response").len(), 3 << 20);
+            let refused = call("/v1.Test/Other", Vec::new()).await.expect_err("unknown");
+            assert_eq!(refused.message(), "unknown method /v1.Test/Other");
+        }
+        let refused = call("/v1.Test/Repeat", vec![0; REQUEST_BYTES_MAX + 1]).await.expect_err("too large");
+        assert_eq!(refused.code(), tonic::Code::OutOfRange);
+    }
+}
