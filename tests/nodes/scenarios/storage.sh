@@ -32,6 +32,9 @@ user writer server-0 'persistentVolumeClaim: {claimName: disk}'
 attach server-0
 runs writer
 kubectl exec writer -- sh -c 'echo kept >/data/file'
+# Velero and the drivers of Ceph search for these paths.
+shows 'kept' on server-0 cat "/var/lib/kubelet/pods/$(field pod/writer .metadata.uid)/volumes/kubernetes.io~csi/disk/mount/file"
+on server-0 test -d "/var/lib/kubelet/plugins/kubernetes.io/csi/test.io/$(printf one | sha256sum | cut -c -64)/globalmount"
 user reader server-0 'persistentVolumeClaim: {claimName: disk, readOnly: true}'
 shows '*Read-only file system*' kubectl exec reader -- touch /data/file
 user far agent-0 'persistentVolumeClaim: {claimName: disk}'
