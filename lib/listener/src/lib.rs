@@ -2,11 +2,13 @@
 //!
 //! [`Connections`] limits the number of connections and decides which one makes room for a new one. A [`Socket`] fails as
 //! soon as its [`Connection`] is closed, whichever task and protocol use it by then. [`serve`] limits the time and size of
-//! what a client sends over HTTP. The crate knows neither routes nor permissions.
+//! what a client sends over HTTP. [`relay()`] and [`linger`] end an upgraded connection after its last byte. The crate
+//! knows neither routes nor permissions.
 
 mod connections;
 mod heads;
 mod pool;
+mod relay;
 mod serving;
 mod socket;
 #[cfg(test)]
@@ -15,6 +17,7 @@ mod tls;
 
 pub use connections::{Busy, Connection, Connections, share_of_files};
 pub use pool::client_network;
+pub use relay::{linger, relay, relay_to_server};
 pub use serving::{Limits, serve, serve_http1, serve_with};
 pub use socket::{Socket, widen_backlog};
 pub use tls::{expiry, forbid_resumption};

@@ -38,6 +38,9 @@ const LIMITS: Limits = Limits {
     http2_head_bytes: 0,
     streams: 0,
 };
+/// The API server closes its connection when its client has read the response. The end of a log would be lost in a socket
+/// that the agent has closed before a slow client reads it.
+const SERVER_LIMITS: Limits = Limits { idle: Duration::from_secs(3600), ..LIMITS };
 /// Number of connections that have shown no credential yet, and of the others. Each exec and each log has its own.
 const ANONYMOUS_MAX: usize = 512;
 const AUTHENTICATED_MAX: usize = 8192;
@@ -177,6 +180,7 @@ async fn serve(
     if let Some(expiry) = listener::expiry(chain) {
         connection.close_at(expiry);
     }
+    let limits = if identity.as_ref().is_some_and(Identity::is_server) { SERVER_LIMITS } else { LIMITS };
     let own = connection.clone();
     let answer = move |request| {
         let (answering, connection) = (answer(router.clone(), identity.clone(), request), own.clone());
@@ -190,7 +194,7 @@ async fn serve(
         }
     };
     // Directly on hyper, because axum::serve has no limits of time.
-    listener::serve_http1(stream, &connection, LIMITS, &CancellationToken::new(), answer).await;
+    listener::serve_http1(stream, &connection, limits, &CancellationToken::new(), answer).await;
 }
 
 async fn answer(mut router: Router, identity: Option<Identity>, request: Request<Incoming>) -> Response {

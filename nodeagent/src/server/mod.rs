@@ -7,6 +7,7 @@
 //! Upstream: `pkg/kubelet/server`.
 
 mod access;
+mod blobs;
 pub mod channels;
 mod configz;
 mod exec;
@@ -16,6 +17,7 @@ pub mod identity;
 mod listener;
 mod logs;
 mod orders;
+mod passthrough;
 mod portforward;
 pub mod query;
 mod reply;
@@ -23,6 +25,7 @@ mod router;
 pub mod spdy;
 mod stats;
 mod summary;
+mod translation;
 mod upstream;
 mod websocket;
 

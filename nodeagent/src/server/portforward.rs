@@ -15,6 +15,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use super::channels::{ClientMessage, Protocol};
 use super::extract::{Agent, PodPath};
+use super::passthrough;
 use super::query::Query;
 use super::reply::Refusal;
 use super::spdy::session::{Session, Sink};
@@ -49,7 +50,7 @@ pub async fn port_forward(
     };
     let url = agent.shared.runtime.port_forward_url(sandbox.id.clone()).await?;
     if !websocket::is_wanted(request.headers()) {
-        return upstream::pass_through(&url, request).await;
+        return passthrough::ports(&url, request).await;
     }
     let name = websocket::choose(request.headers(), &KNOWN)?;
     let ports = ports(&query).map_err(Refusal::bad_request)?;
@@ -88,33 +89,35 @@ async fn tunnel(socket: Socket, upgraded: Upgraded) -> io::Result<()> {
     let inwards = async {
         while let Some(Ok(message)) = source.next().await {
             match message {
-                Message::Binary(bytes) => write.write_all(&bytes).await?,
+                // If the runtime is gone, its last output is still passed on.
+                Message::Binary(bytes) => drop(write.write_all(&bytes).await),
                 Message::Close(_) => break,
                 _ => {}
             }
         }
-        Ok::<(), io::Error>(())
     };
     let outwards = async {
-        let mut bytes = upgraded.early;
+        let (mut bytes, mut sent_bytes) = (upgraded.early, 0);
         loop {
             if !bytes.is_empty() {
                 let chunk = bytes.split_to(bytes.len().min(CHUNK)).freeze();
-                sink.send(Message::Binary(chunk)).await.map_err(io::Error::other)?;
+                sent_bytes += chunk.len() as u64;
+                sink.send(Message::Binary(chunk)).await?;
                 continue;
             }
             bytes.reserve(CHUNK);
-            if read.read_buf(&mut bytes).await? == 0 {
-                // Fails only if the client has disconnected.
-                let _ = sink.send(websocket::normal_close()).await;
-                return Ok::<(), io::Error>(());
+            if !matches!(read.read_buf(&mut bytes).await, Ok(1..)) {
+                return sink.send(websocket::normal_close()).await.map(|()| sent_bytes);
             }
         }
     };
-    tokio::select! {
-        result = inwards => result,
-        result = outwards => result,
-    }
+    let sent_bytes = tokio::select! {
+        () = inwards => return Ok(()),
+        sent = outwards => sent.map_err(io::Error::other)?,
+    };
+    drop((read, write));
+    websocket::linger(sink, source, sent_bytes).await;
+    Ok(())
 }
 
 /// Translates two channels per port: data, then errors. The first message of each holds the port, two bytes in

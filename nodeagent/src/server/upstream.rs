@@ -3,15 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::response::Response;
 use bytes::BytesMut;
-use http::HeaderMap;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use super::reply::{Refusal, switching};
 
 /// Time that the runtime has to connect and answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,36 +74,4 @@ async fn read_head(stream: &mut TcpStream) -> io::Result<(String, BytesMut)> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
-}
-
-/// Connects a client that speaks SPDY with the runtime and copies bytes in both directions.
-pub async fn pass_through(url: &str, request: Request) -> Result<Response, Refusal> {
-    let offered = offered_protocols(request.headers());
-    let Upgraded { mut stream, early, protocol } = upgrade(url, &offered).await?;
-    tokio::spawn(async move {
-        let client = match hyper::upgrade::on(request).await {
-            Ok(client) => client,
-            Err(error) => return tracing::debug!(%error, "client disconnected before the upgrade"),
-        };
-        let mut client = TokioIo::new(client);
-        if client.write_all(&early).await.is_ok() {
-            // An error means that one side has disconnected, which ends the session like an orderly close.
-            let _ = tokio::io::copy_bidirectional(&mut client, &mut stream).await;
-        }
-    });
-    let mut headers = vec![("connection", "Upgrade"), ("upgrade", "SPDY/3.1")];
-    if !protocol.is_empty() {
-        headers.push(("x-stream-protocol-version", &protocol));
-    }
-    Ok(switching(&headers))
-}
-
-/// Values of X-Stream-Protocol-Version, which may repeat or hold a list separated by commas.
-fn offered_protocols(headers: &HeaderMap) -> Vec<String> {
-    let values = headers.get_all("x-stream-protocol-version").iter().filter_map(|value| value.to_str().ok());
-    values
-        .flat_map(|value| value.split(','))
-        .map(|value| value.trim().to_owned())
-        .filter(|value| !value.is_empty())
-        .collect()
 }

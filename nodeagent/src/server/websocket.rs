@@ -6,7 +6,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures::SinkExt;
 use futures::future::BoxFuture;
-use futures::stream::SplitSink;
+use futures::stream::{SplitSink, SplitStream};
 use http::HeaderMap;
 use hyper_util::rt::TokioIo;
 use tokio::sync::mpsc;
@@ -24,6 +24,8 @@ pub type Socket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
 
 /// Largest accepted message.
 const MESSAGE_MAX: usize = 4 << 20;
+/// Bytes that wait to be written. Only the answers to pings of a client that does not read come near it.
+const UNWRITTEN_MAX: usize = 4 << 20;
 
 /// The last message of a successful session. Without this code, clients of the v5 protocol report every stream as failed.
 pub fn normal_close() -> Message {
@@ -54,6 +56,12 @@ pub async fn write(mut sink: SplitSink<Socket, Message>, mut outgoing: mpsc::Rec
     // The client may have disconnected, which is an end as well.
     let _ = sink.send(normal_close()).await;
     let _ = sink.close().await;
+}
+
+/// Closes the connection after the close message, once the client has had the time to read `sent_bytes`.
+pub async fn linger(sink: SplitSink<Socket, Message>, source: SplitStream<Socket>, sent_bytes: u64) {
+    let socket = sink.reunite(source).expect("both are halves of one socket");
+    listener::linger(socket.into_inner(), sent_bytes).await;
 }
 
 /// Whether the client asks for a WebSocket.
@@ -96,7 +104,9 @@ pub fn accept(request: Request, protocol: &str, serve: Serve) -> Result<Response
     tokio::spawn(async move {
         match hyper::upgrade::on(request).await {
             Ok(upgraded) => {
-                let config = WebSocketConfig::default().max_message_size(Some(MESSAGE_MAX));
+                let config = WebSocketConfig::default()
+                    .max_message_size(Some(MESSAGE_MAX))
+                    .max_write_buffer_size(UNWRITTEN_MAX);
                 let io = TokioIo::new(upgraded);
                 serve(WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await).await;
             }

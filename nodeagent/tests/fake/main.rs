@@ -18,6 +18,7 @@ mod replace;
 mod rules;
 mod server;
 mod statics;
+mod streams;
 
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;

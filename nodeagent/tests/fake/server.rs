@@ -12,15 +12,15 @@ use super::pki::{API_SERVER, Pki};
 use super::{Agent, Bench, PODS, is_ready, pod, single_threaded};
 
 /// An agent with its HTTPS server on a free port, and a pod `web` with the running container `a`.
-struct ServedAgent {
-    bench: Bench,
-    agent: Agent,
-    pki: Pki,
-    address: String,
+pub(super) struct ServedAgent {
+    pub(super) bench: Bench,
+    pub(super) agent: Agent,
+    pub(super) pki: Pki,
+    pub(super) address: String,
 }
 
 impl ServedAgent {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         let (bench, pki) = (Bench::new(), Pki::new());
         let mut options = bench.options();
         options.listen = "127.0.0.1:0".parse().expect("an address");
@@ -280,29 +280,21 @@ async fn echoing_streams() -> String {
 }
 
 #[test]
-fn spdy_is_passed_through() {
+fn port_forward_passes_spdy_through() {
     single_threaded().block_on(async {
         let served = ServedAgent::start().await;
-        for path in [
-            "/exec/default/web/a?command=x&output=1",
-            "/attach/default/web/a?output=1",
-            "/portForward/default/web",
-        ] {
-            served.bench.runtime.stream_from(&echoing_streams().await);
-            let mut stream = served.pki.connect(&served.address, Some(API_SERVER)).await;
-            let request = format!(
-                "POST {path} HTTP/1.1\r\nhost: node\r\nconnection: Upgrade\r\nupgrade: SPDY/3.1\r\n\
-                 x-stream-protocol-version: v4.channel.k8s.io\r\n\r\nworld"
-            );
-            stream.write_all(request.as_bytes()).await.expect("sent");
-            let mut answer = Vec::new();
-            while !answer.ends_with(b"hello world") {
-                answer.push(stream.read_u8().await.expect("more bytes"));
-            }
-            let expected = "101 Switching Protocols | connection: upgrade, upgrade: spdy/3.1, \
-                x-stream-protocol-version: v4.channel.k8s.io | hello world";
-            assert_eq!(shown(&String::from_utf8(answer).expect("text")), expected, "{path}");
+        served.bench.runtime.stream_from(&echoing_streams().await);
+        let mut stream = served.pki.connect(&served.address, Some(API_SERVER)).await;
+        let request = "POST /portForward/default/web HTTP/1.1\r\nhost: node\r\nconnection: Upgrade\r\n\
+            upgrade: SPDY/3.1\r\nx-stream-protocol-version: v4.channel.k8s.io\r\n\r\nworld";
+        stream.write_all(request.as_bytes()).await.expect("sent");
+        let mut answer = Vec::new();
+        while !answer.ends_with(b"hello world") {
+            answer.push(stream.read_u8().await.expect("more bytes"));
         }
+        let expected = "101 Switching Protocols | connection: upgrade, upgrade: spdy/3.1, \
+            x-stream-protocol-version: v4.channel.k8s.io | hello world";
+        assert_eq!(shown(&String::from_utf8(answer).expect("text")), expected);
         served.agent.stop().await;
     });
 }

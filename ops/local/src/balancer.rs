@@ -25,7 +25,6 @@ use listener::{Connections, Socket, share_of_files};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
@@ -222,24 +221,8 @@ async fn forward_api(mut client: Socket, backends: Arc<Backends>) {
             Some(ReplayOutcome::Refused) | None => continue,
             Some(ReplayOutcome::Left) => return,
         }
-        // An error ends the connection, which both sides notice.
-        let _ = given_up.run_until_cancelled(copy(client, server)).await;
+        given_up.run_until_cancelled(listener::relay_to_server(client, server)).await;
         return;
-    }
-}
-
-/// Copies in both directions until the server has closed its side, which a silent client would never answer.
-async fn copy(client: Socket, server: TcpStream) -> std::io::Result<u64> {
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-        (tokio::io::split(client), server.into_split());
-    let sending = async {
-        tokio::io::copy(&mut from_client, &mut to_server).await?;
-        to_server.shutdown().await?;
-        std::future::pending().await
-    };
-    tokio::select! {
-        ended = tokio::io::copy(&mut from_server, &mut to_client) => ended,
-        failed = sending => failed,
     }
 }
 

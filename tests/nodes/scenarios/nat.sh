@@ -71,7 +71,10 @@ shows '403' asks admin.certificate admin.key -H 'Impersonate-User: system:node:a
 shows '403' asks admin.certificate admin.key -H 'Kontiki-Relay: agent-0'
 shows '403' asks agent-0/agent/client.pem agent-0/agent/client.pem -H 'Kontiki-Relay: agent-0'
 
-for host in server-1 agent-0; do
-    crash "$host"
-    shows 'page' via 1 exec web -- cat /w/index.html
-done
+# It ends with a crash of the node.
+NODE=agent-0
+# shellcheck source=tests/nodes/scenarios/streams.sh
+. "$HERE/streams.sh"
+shows 'page' via 1 exec web -- cat /w/index.html
+crash server-1
+shows 'page' via 1 exec web -- cat /w/index.html

@@ -110,7 +110,7 @@ async fn hold(server: Arc<State>, node: String, upgrade: OnUpgrade, connection: 
 /// Gives another server a stream of a tunnel that ends here.
 async fn relay(server: Arc<State>, node: String, upgrade: OnUpgrade) -> Reply {
     let opened = tokio::time::timeout(STREAM_MAX, server.agents.tunnels.open(&node)).await;
-    let mut stream = match opened.unwrap_or(Err(StreamError::Absent)) {
+    let stream = match opened.unwrap_or(Err(StreamError::Absent)) {
         Ok(stream) => stream,
         Err(StreamError::Absent) => return reply::empty(404),
         Err(StreamError::Full) => return reply::empty(429),
@@ -118,8 +118,7 @@ async fn relay(server: Arc<State>, node: String, upgrade: OnUpgrade) -> Reply {
     };
     tokio::spawn(panics::contained("request", "tunnel", async move {
         let Ok(other) = upgrade.await else { return };
-        // Either end may close at any time, which ends the stream without an error.
-        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(other), &mut stream).await;
+        listener::relay(TokioIo::new(other), stream).await;
     }));
     upgraded()
 }

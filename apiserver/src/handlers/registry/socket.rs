@@ -24,8 +24,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{self, Message, Utf8Bytes};
 
 /// The only defined version of the WebSocket protocol.
@@ -40,6 +40,8 @@ const LENGTH_BYTES: usize = 4;
 const BINARY: &str = "binary.k8s.io";
 /// The protocol of a log in text messages with base64.
 const BASE64: &str = "base64.binary.k8s.io";
+/// The reason in the close message of a log that the node has broken off.
+const CUT: &str = "the log is incomplete";
 
 type Socket = WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>;
 
@@ -105,8 +107,9 @@ async fn send_log(mut socket: Socket, in_base64: bool, log: Body) {
         if in_base64 { Message::text(STANDARD.encode(bytes)) } else { Message::Binary(bytes) }
     };
     let mut log = log.into_data_stream();
-    let mut next = encoded(Bytes::new());
+    let (mut next, mut sent_bytes) = (encoded(Bytes::new()), 0);
     loop {
+        sent_bytes += next.len() as u64;
         if write(&mut socket, next).await.is_err() {
             return;
         }
@@ -114,10 +117,10 @@ async fn send_log(mut socket: Socket, in_base64: bool, log: Body) {
             tokio::select! {
                 piece = log.next() => match piece {
                     Some(Ok(piece)) => break encoded(piece),
-                    Some(Err(_)) | None => {
-                        // This fails if the client has already disconnected.
-                        let _ = socket.close(None).await;
-                        return;
+                    end => {
+                        drop(log);
+                        let cut = end.map(|_| CloseFrame { code: CloseCode::Error, reason: CUT.into() });
+                        return close(socket, cut, sent_bytes).await;
                     }
                 },
                 received = socket.next() => if is_closed(received.as_ref()) { return },
@@ -132,10 +135,12 @@ fn is_closed(received: Option<&Result<Message, tungstenite::Error>>) -> bool {
 }
 
 async fn send(mut socket: Socket, format: Format, mut frames: Pieces) {
+    let mut sent_bytes = 0;
     loop {
         tokio::select! {
             frame = frames.recv() => {
                 let Some(Ok(frame)) = frame else { break };
+                sent_bytes += frame.len() as u64;
                 if write(&mut socket, message(format, frame)).await.is_err() {
                     return;
                 }
@@ -143,8 +148,15 @@ async fn send(mut socket: Socket, format: Format, mut frames: Pieces) {
             received = socket.next() => if is_closed(received.as_ref()) { return },
         }
     }
-    // This fails if the client has already disconnected.
-    let _ = socket.close(None).await;
+    drop(frames);
+    close(socket, None, sent_bytes).await;
+}
+
+/// Sends the close message, and keeps the connection until a slow client has read it.
+async fn close(mut socket: Socket, frame: Option<CloseFrame>, sent_bytes: u64) {
+    if socket.close(frame).await.is_ok() {
+        Box::pin(listener::linger(socket.into_inner(), sent_bytes)).await;
+    }
 }
 
 /// Writes a message from where it is. tungstenite would copy it into a buffer that keeps its size and is not counted.

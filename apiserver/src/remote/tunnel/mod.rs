@@ -106,13 +106,12 @@ async fn pass_on(request: Request<Incoming>, agent: SocketAddr) -> StatusCode {
     if request.method() != Method::CONNECT {
         return StatusCode::METHOD_NOT_ALLOWED;
     }
-    let Ok(mut agent) = TcpStream::connect(agent).await else { return StatusCode::BAD_GATEWAY };
+    let Ok(agent) = TcpStream::connect(agent).await else { return StatusCode::BAD_GATEWAY };
     // This fails only if the agent has closed the connection, which the first read reports.
     let _ = agent.set_nodelay(true);
     tokio::spawn(async move {
         let Ok(stream) = hyper::upgrade::on(request).await else { return };
-        // Either end may close at any time, which ends the stream without an error.
-        let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(stream), &mut agent).await;
+        listener::relay(TokioIo::new(stream), agent).await;
     });
     StatusCode::OK
 }

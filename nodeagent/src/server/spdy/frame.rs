@@ -15,6 +15,8 @@ const FLAG_FIN: u8 = 1;
 const ZLIB_HEAD: [u8; 2] = [0x78, 0x01];
 /// Largest accepted frame, in bytes. Bounds the memory that a peer can make a connection use.
 const LENGTH_MAX: usize = 1 << 20;
+/// Largest payload of a data frame that is sent or passed on, in bytes.
+pub(crate) const DATA_MAX: usize = 32 * 1024;
 
 /// A frame. Fields that the agent does not use are left out.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,23 +110,41 @@ impl Encoder {
 impl Frame {
     /// Removes the first frame from `input`; `None` if it is incomplete. The headers of an opened stream are not decoded.
     pub fn decode(input: &mut BytesMut) -> io::Result<Option<Self>> {
-        if input.len() < 8 {
-            return Ok(None);
-        }
-        let head = u32::from_be_bytes([input[0], input[1], input[2], input[3]]);
-        let flags_and_length = u32::from_be_bytes([input[4], input[5], input[6], input[7]]);
-        let fin = flags_and_length >> 24 & u32::from(FLAG_FIN) != 0;
-        let length = (flags_and_length & 0x00ff_ffff) as usize;
+        Self::split(input)?.map(Self::parse).transpose()
+    }
+
+    /// Like [`Frame::decode`], with the bytes of the frame. A long data frame is taken as several frames.
+    pub(crate) fn take(input: &mut BytesMut) -> io::Result<Option<(Self, Bytes)>> {
+        let bytes = match header(input) {
+            Some((stream, fin, length)) if stream >> 31 == 0 && length > DATA_MAX => {
+                let Some(data) = input.get(8..8 + DATA_MAX).map(Bytes::copy_from_slice) else {
+                    return Ok(None);
+                };
+                let (mut first, mut rest) = (BytesMut::new(), BytesMut::from(&input[..4]));
+                Encoder::default().encode(&Frame::Data { stream, fin: false, data }, &mut first);
+                put_length(&mut rest, fin, length - DATA_MAX);
+                input.advance(DATA_MAX);
+                input[..8].copy_from_slice(&rest);
+                Some(first.freeze())
+            }
+            _ => Self::split(input)?,
+        };
+        bytes.map(|bytes| Ok((Self::parse(bytes.clone())?, bytes))).transpose()
+    }
+
+    fn split(input: &mut BytesMut) -> io::Result<Option<Bytes>> {
+        let Some((_, _, length)) = header(input) else { return Ok(None) };
         if length > LENGTH_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "SPDY frame is too long"));
         }
-        if input.len() < 8 + length {
-            return Ok(None);
-        }
-        input.advance(8);
-        let mut payload = input.split_to(length).freeze();
+        Ok((input.len() >= 8 + length).then(|| input.split_to(8 + length).freeze()))
+    }
+
+    fn parse(mut payload: Bytes) -> io::Result<Self> {
+        let (head, fin, _) = header(&payload).expect("a whole frame has a header");
+        payload.advance(8);
         if head >> 31 == 0 {
-            return Ok(Some(Frame::Data { stream: head, fin, data: payload }));
+            return Ok(Frame::Data { stream: head, fin, data: payload });
         }
         let kind = (head & 0xffff) as u16;
         let needed = match kind {
@@ -136,15 +156,21 @@ impl Frame {
         if payload.len() < needed {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "SPDY frame is too short"));
         }
-        Ok(Some(match kind {
+        Ok(match kind {
             1 => Frame::Open { stream: payload.get_u32(), fin, headers: Vec::new() },
             2 => Frame::Accepted { stream: payload.get_u32(), fin },
             3 => Frame::Reset { stream: payload.get_u32(), status: payload.get_u32() },
             6 => Frame::Ping(payload.get_u32()),
             7 => Frame::GoAway,
             other => Frame::Other(other),
-        }))
+        })
     }
+}
+
+/// The first word, the flag FIN and the length of the payload.
+fn header(mut input: &[u8]) -> Option<(u32, bool, usize)> {
+    let (head, flags_and_length) = (input.try_get_u32().ok()?, input.try_get_u32().ok()?);
+    Some((head, flags_and_length >> 24 & u32::from(FLAG_FIN) != 0, (flags_and_length & 0x00ff_ffff) as usize))
 }
 
 fn put_control(out: &mut BytesMut, kind: u16, fin: bool, length: usize) {

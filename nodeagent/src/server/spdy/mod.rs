@@ -7,4 +7,6 @@
 //! Upstream: `k8s.io/streaming/pkg/httpstream/spdy`.
 
 pub mod frame;
+pub(super) mod link;
+mod peer;
 pub mod session;

@@ -12,13 +12,11 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinHandle;
 
-use super::frame::{Encoder, Frame};
+use super::frame::{DATA_MAX, Encoder, Frame};
 
 /// Chunks that wait for a slow reader of one stream. Beyond that, the whole connection waits, because there is no flow
 /// control per stream.
 const CHUNKS_MAX: usize = 16;
-/// Largest payload of a sent frame, in bytes.
-const DATA_MAX: usize = 32 * 1024;
 
 /// Receivers of the streams that the peer has not closed, by stream id.
 type Incoming = Arc<std::sync::Mutex<HashMap<u32, mpsc::Sender<Bytes>>>>;

@@ -261,7 +261,7 @@ async fn serve(
 impl ServiceResolver {
     async fn forward(
         &self,
-        mut inbound: TcpStream,
+        inbound: TcpStream,
         to: &PortTarget,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let address = self.address(to).await?;
@@ -269,8 +269,8 @@ impl ServiceResolver {
             Address::Service(address) => address,
             Address::Node(port) => SocketAddr::from((host.address(), port)),
         };
-        let mut outbound = self.backends.connect(seen_from).await?;
-        tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await?;
+        let outbound = self.backends.connect(seen_from).await?;
+        listener::relay(inbound, outbound).await;
         Ok(())
     }
 
