@@ -6,10 +6,11 @@ mod etcd;
 mod exact;
 mod from;
 mod gates;
+mod kubeconfig;
 mod run;
 mod states;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -35,14 +36,17 @@ const NODES: &str = "KONTIKI_DEV_NODES";
 pub(super) struct Dev {
     #[command(subcommand)]
     verb: Option<Verb>,
-    /// Port of the API server on 127.0.0.1; 0 selects a free port.
-    #[arg(long, default_value_t = 0)]
+    /// Address on which the API server listens, such as 0.0.0.0 in a container.
+    #[arg(long, env = "KONTIKI_DEV_BIND_ADDRESS", value_name = "ADDRESS", default_value = "127.0.0.1")]
+    bind_address: IpAddr,
+    /// Port of the API server; 0 selects a free port.
+    #[arg(long, env = "KONTIKI_DEV_PORT", default_value_t = 0)]
     port: u16,
     /// Directory for the cluster's data; if not given, all data is kept in memory and lost on exit.
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// File to write the kubeconfig to; by default it is in a temporary directory.
-    #[arg(long)]
+    #[arg(long, env = "KONTIKI_DEV_KUBECONFIG")]
     kubeconfig: Option<PathBuf>,
     /// Number of simulated nodes, up to 5000. Pods on them become Ready, and no container runs.
     #[arg(long, value_name = "N", value_parser = node_count, conflicts_with = "no_controllers")]
@@ -81,6 +85,8 @@ enum Verb {
     Forget(states::StateArgs),
     /// List the saved states.
     States(ApiFlags),
+    /// Wait until a running `kontiki dev` is ready, and print its kubeconfig.
+    Kubeconfig(kubeconfig::KubeconfigArgs),
 }
 
 impl Dev {
@@ -92,6 +98,7 @@ impl Dev {
             Some(Verb::Reset(state)) => return state.reset(),
             Some(Verb::Forget(state)) => return state.forget(),
             Some(Verb::States(api)) => return states::list(&api),
+            Some(Verb::Kubeconfig(kubeconfig)) => return kubeconfig.print(),
             None => {}
         }
         let began = Instant::now();
@@ -104,7 +111,7 @@ impl Dev {
             extras: Extras { dev: Some(DevOptions { nodes: self.nodes }), ..self.extras.options() },
             scheduler: self.scheduler_config,
             access: self.access.read()?,
-            ..Self::config(self.port, &path)?
+            ..Self::config(SocketAddr::new(self.bind_address, self.port), &path)?
         };
         run(async {
             let server = Server::start(config).await?;
@@ -118,14 +125,24 @@ impl Dev {
         })
     }
 
-    /// A server on this port that keeps its data in memory.
-    fn config(port: u16, kubeconfig: &Path) -> Result<ServerConfig, Failure> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
-            Failure::new(Code::Conflict, format!("cannot listen on port {port} of 127.0.0.1"))
-                .why(error)
-                .fix("choose another port, or use --port 0 for a free one")
+    /// A server on this address that keeps its data in memory.
+    fn config(address: SocketAddr, kubeconfig: &Path) -> Result<ServerConfig, Failure> {
+        let listener = TcpListener::bind(address).map_err(|error| {
+            let fix = match error.kind() {
+                std::io::ErrorKind::AddrNotAvailable => "give --bind-address an address of this machine",
+                _ => "choose another port, or use --port 0 for a free one",
+            };
+            let what = format!("cannot listen on port {} of {}", address.port(), address.ip());
+            Failure::new(Code::Conflict, what).why(error).fix(fix)
         })?;
-        let public: SocketAddr = listener.local_addr().step("cannot read the port of the API server")?;
+        let mut public: SocketAddr = listener.local_addr().step("cannot read the port of the API server")?;
+        if public.ip().is_unspecified() {
+            public.set_ip(if public.is_ipv4() {
+                Ipv4Addr::LOCALHOST.into()
+            } else {
+                Ipv6Addr::LOCALHOST.into()
+            });
+        }
         Ok(ServerConfig {
             features: None,
             data_dir: None,

@@ -46,7 +46,7 @@ impl Run {
         let definitions = self.definitions()?;
         let folder = Folder::new()?;
         let kubeconfig = folder.0.join("kubeconfig");
-        let mut config = Dev::config(0, &kubeconfig)?;
+        let mut config = Dev::config(([127, 0, 0, 1], 0).into(), &kubeconfig)?;
         config.extras.dev = Some(DevOptions { nodes: self.nodes });
         let status = run_server(async {
             let server = Server::start(config).await?;

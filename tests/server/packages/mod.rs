@@ -129,7 +129,7 @@ fn build(folder: &Path) -> Result<()> {
 
 fn check_lists(packages: &Packages) -> Result<()> {
     let sums = std::fs::read_to_string(packages.file("SHA256SUMS")?)?;
-    for end in ["install.sh", ".deb", ".rpm", ".tar.gz", ".oci.tar", ".cdx.json"] {
+    for end in ["install.sh", ".deb", ".rpm", ".tar.gz", "64.oci.tar", ".dev.oci.tar", ".cdx.json"] {
         assert!(sums.lines().any(|line| line.ends_with(end)), "no {end} in {sums}");
     }
     let list: Value = serde_json::from_slice(&std::fs::read(packages.file(".cdx.json")?)?)?;
@@ -162,7 +162,9 @@ fn a_server_starts_from_each_package() -> Result<()> {
     packages
         .install("tar -C /tmp -xzf /mnt/*.tar.gz; /tmp/kontiki-*/install.sh; [ -x /usr/local/bin/kontiki ]")
         .context("archive")?;
-    let said = packages.run(IMAGE, &[&packages.file(".oci.tar")?]).context("container image")?;
+    let said = packages.run(IMAGE, &[&packages.file("64.oci.tar")?]).context("container image")?;
     assert!(said.contains("leader"), "{said}");
+    let image = packages.file(".dev.oci.tar")?;
+    packages.run(include_str!("dev-image.sh"), &[&image, &kontiki()?]).context("image of kontiki dev")?;
     packages.on_machine(include_str!("install.sh")).context("install.sh").map(drop)
 }
