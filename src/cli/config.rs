@@ -7,7 +7,8 @@ use clap::{Arg, Args, Command, FromArgMatches as _, Subcommand};
 use command::failure::{Code, Failure, Step};
 use command::output::answer;
 use kontiki_cluster::config::cluster::{ClusterFlags, ClusterSettings, RequestedSettings};
-use kontiki_cluster::config::files::{Settings, is_setting, translate_k3s};
+use kontiki_cluster::config::files::{Settings, is_setting};
+use kontiki_cluster::config::k3s::{self, Options};
 use kontiki_host::role::Role;
 use serde::Serialize;
 
@@ -29,7 +30,7 @@ pub(super) enum Config {
     /// Print a configuration file of k3s with the keys of Kontiki. Comments name each key that is not carried over.
     Translate {
         /// The file of k3s. Those in the directory FILE.d are read too.
-        #[arg(default_value = "/etc/rancher/k3s/config.yaml")]
+        #[arg(env = "K3S_CONFIG_FILE", default_value = "/etc/rancher/k3s/config.yaml")]
         file: PathBuf,
     },
 }
@@ -64,7 +65,7 @@ impl Config {
             Self::Get(get) => get.run(&[]),
             Self::Set(set) => set.run(),
             Self::Unset(unset) => unset.run(),
-            Self::Translate { file } => answer(translate_k3s(&file)?.to_string().trim_end()),
+            Self::Translate { file } => answer(k3s::translate(&Options::read(&file)?).to_string().trim_end()),
         }
     }
 }
@@ -81,7 +82,9 @@ impl Show {
         let flags = matches.subcommand_matches("server").map(ClusterFlags::from_arg_matches);
         let flags = flags.transpose().step("cannot use the settings")?.unwrap_or_default();
         let mut lines = node_lines(command, &settings);
-        lines.extend(cluster_lines(&lines, &role, &RequestedSettings { flags, file: settings.cluster })?);
+        if command.get_name() != "witness" {
+            lines.extend(cluster_lines(&lines, &role, &RequestedSettings { flags, file: settings.cluster })?);
+        }
         if let Some(unknown) = self.settings.iter().find(|name| lines.iter().all(|line| line.name != **name))
         {
             return Err(Failure::new(Code::NotFound, format!("there is no setting {unknown}"))

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
-use command::failure::{Code, Failure, with_causes};
+use command::failure::{Code, Failure};
 use command::progress::Progress;
 use command::shell::quoted;
-use json_tree::{Value, json};
+use json_tree::json;
 use kontiki_cluster::config::cluster::ClusterFlags;
+use kontiki_cluster::config::k3s::{self, Options};
 use kontiki_cluster::kubeconfig::{Overrides, Remote};
 use kontiki_migrate::etcd::encryption::Encryption;
 use kontiki_migrate::import::{self, Finding, Level, Pki, Report, Request, Source};
@@ -45,8 +46,9 @@ pub(super) struct Import {
     /// A setting of the running cluster, in place of what the source shows. May be given more than once.
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
     set: Vec<(String, String)>,
-    /// Configuration of k3s that --check translates; by default /etc/rancher/k3s/config.yaml if the source is k3s.
-    #[arg(long, value_name = "FILE", requires = "check")]
+    /// The config.yaml of a server of k3s, for flags that the source does not show. --check also translates it, by default
+    /// from /etc/rancher/k3s if the source is k3s.
+    #[arg(long, value_name = "FILE")]
     k3s_config: Option<PathBuf>,
     /// Directory in which the data of the first server is created.
     #[arg(long, default_value = "/var/lib/kontiki")]
@@ -88,6 +90,7 @@ impl Import {
             progress.step("checking").done("the source can be imported; nothing was changed");
             return self.output.print(&json, &text);
         }
+        let flags: String = read.report.server_flags.iter().map(String::as_str).map(for_shell).collect();
         let step = progress.step("writing the store");
         let revision = match read.write(&self.data_dir) {
             Ok(revision) => revision,
@@ -101,8 +104,9 @@ impl Import {
         let dir = quoted(&self.data_dir.display().to_string());
         text += &format!(
             "\n\nimported to {dir}/server at revision {revision}\n\
-             next: stop the old control plane, and start at its address: kontiki server --no-agent --data-dir {dir}\n\
-             undo: stop this server, and start the old control plane"
+             next: stop the old control plane, and start at its address: kontiki server --no-agent --data-dir {dir}{}\n\
+             undo: stop this server, and start the old control plane",
+            safe(&flags)
         );
         self.output.print(&json, &text)
     }
@@ -124,6 +128,10 @@ impl Import {
                 .transpose()?
                 .unwrap_or_default(),
             pki: self.pki.as_deref().map(Pki::read).transpose()?,
+            k3s: match &self.k3s_config {
+                Some(file) => Some((file.display().to_string(), Options::read(file)?)),
+                None => None,
+            },
             cluster: self.cluster.clone(),
             settings: self.set.iter().cloned().collect(),
         })
@@ -131,23 +139,17 @@ impl Import {
 
     /// The configuration of k3s, with the files of its folder `.d`, as one of Kontiki.
     fn translated(&self, report: &Report) -> Result<Option<String>, Failure> {
-        let usual = Some(Path::new(K3S_CONFIG)).filter(|path| self.check && report.is_k3s && path.exists());
-        let Some(path) = self.k3s_config.as_deref().or(usual) else { return Ok(None) };
-        let further = std::fs::read_dir(path.with_added_extension("d")).into_iter().flatten().flatten();
-        let mut further: Vec<PathBuf> = further.map(|entry| entry.path()).collect();
-        further.retain(|path| {
-            path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml")
-        });
-        further.sort();
-        let files =
-            std::iter::once(path).chain(further.iter().map(PathBuf::as_path)).map(apiserver::read_yaml);
-        let files: Vec<Value> = files.collect::<Result<_, _>>().map_err(|error| {
-            Failure::new(Code::Usage, "cannot read the configuration of k3s")
-                .why(with_causes(&error))
-                .fix("name the file with --k3s-config")
-        })?;
-        Ok(Some(kontiki_cluster::config::k3s::translate(&files).to_string()))
+        let is_present = |path: &&Path| path.exists() || path.with_added_extension("d").exists();
+        let usual = Some(Path::new(K3S_CONFIG)).filter(|_| report.is_k3s).filter(is_present);
+        let Some(path) = self.k3s_config.as_deref().or(usual).filter(|_| self.check) else { return Ok(None) };
+        Ok(Some(k3s::translate(&Options::read(path)?).to_string()))
     }
+}
+
+/// A flag with a space before it. Its value comes from the source.
+fn for_shell(flag: &str) -> String {
+    flag.split_once('=')
+        .map_or_else(|| format!(" {flag}"), |(name, value)| format!(" {name}={}", quoted(value)))
 }
 
 fn described(report: &Report) -> String {
@@ -164,7 +166,7 @@ fn described(report: &Report) -> String {
 }
 
 /// Texts and names contain what users wrote.
-fn finding(Finding { level, topic, text, count, objects }: &Finding) -> String {
+fn finding(Finding { level, topic, text, count, objects, .. }: &Finding) -> String {
     let level = match level {
         Level::Loss => "LOSS",
         Level::Action => "ACTION",

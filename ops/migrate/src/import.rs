@@ -5,12 +5,17 @@
 //! | `files`, `sqlite`, `api` | read the objects of a snapshot, of the datastore of k3s, or of an API server |
 //! | `objects` | converts them for the store, and decides which are left out |
 //! | `survey`, `settings` | find the release and the settings of the source in its objects |
-//! | `findings`, `inspection` | say what does not carry over |
+//! | `inspection`, `flags` | find what does not carry over |
+//! | `finalizers` | removes those whose controllers end with the source |
+//! | `entries`, `findings` | the texts of the report, and its list |
 //! | `pki` | reads the authorities and the key that signs tokens |
 
 mod api;
+mod entries;
 mod files;
+mod finalizers;
 mod findings;
+mod flags;
 mod inspection;
 mod objects;
 mod pki;
@@ -31,6 +36,7 @@ use command::private_file::write_private;
 use command::process::run;
 use command::progress::Progress;
 use kontiki_cluster::config::cluster::{self, ClusterFlags, ClusterSettings};
+use kontiki_cluster::config::k3s::Options;
 use kontiki_cluster::data_dir;
 use kontiki_cluster::kubeconfig::Remote;
 use kontiki_cluster::peers::FOUNDER;
@@ -39,7 +45,8 @@ use raft_store::backup::Frozen;
 use serde::Serialize;
 
 use crate::etcd::encryption::Encryption;
-pub use findings::{Finding, Level};
+pub use entries::Level;
+pub use findings::Finding;
 use objects::Objects;
 pub use pki::Pki;
 
@@ -59,6 +66,8 @@ pub struct Request {
     pub encryption: Encryption,
     /// Without them, the cluster gets new keys.
     pub pki: Option<Pki>,
+    /// The configuration of a server of k3s, with the name of its file. The flags that the source shows precede it.
+    pub k3s: Option<(String, Options)>,
     /// Fixed settings that replace those which the source shows.
     pub cluster: ClusterFlags,
     /// The same for the settings of the running cluster.
@@ -81,6 +90,8 @@ pub struct Report {
     pub cluster: ClusterSettings,
     /// The settings of the running cluster that differ from their defaults.
     pub settings: BTreeMap<String, String>,
+    /// The flags with which the new servers do what the old ones did.
+    pub server_flags: Vec<String>,
     /// What does not carry over.
     pub findings: Vec<Finding>,
 }
@@ -99,12 +110,15 @@ impl Import {
     pub fn read(request: Request, progress: &Progress) -> Result<Self, Failure> {
         let keyring = Arc::new(Keyring::generate(&mut SystemRandom));
         let mut objects = Objects::new(keyring.clone(), &request.encryption, request.pki.is_some());
+        if let Some((name, options)) = request.k3s {
+            objects.survey.note_server(name, options);
+        }
         let step = progress.step("reading the source");
         let read = match &request.source {
             Source::File(path) => files::read(path, &request.encryption, &mut objects),
             Source::Api(remote) => run(api::read(remote, &mut objects)),
         };
-        let revision = match read {
+        let revision = match read.and_then(|revision| objects.adapt().map(|()| revision)) {
             Ok(revision) => revision,
             Err(failure) => {
                 step.failed();
@@ -112,19 +126,28 @@ impl Import {
             }
         };
         step.done(&format!("read {} objects", objects.counts.values().sum::<usize>()));
-        objects.adapt()?;
         let Objects { survey, findings, .. } = &mut objects;
         let release = survey.release()?;
         let cluster = settings::fixed(survey, &request.cluster)?;
         request.pki.as_ref().map_or(Ok(()), |pki| pki.check(&survey.authorities))?;
         let settings = settings::running(survey, &cluster, request.settings, findings)?;
         inspection::of_cluster(survey, request.pki.as_ref(), findings);
+        inspection::of_encryption(survey, &cluster, &request.encryption, findings);
+        let server_flags = flags::report(survey, findings);
         let is_k3s = survey.distribution == Some("k3s");
         let resources = objects.counts.clone();
         let front_proxy = request.pki.as_ref().and_then(Pki::front_proxy_secret);
         let (state, settings, findings) = objects.finish(revision, settings, front_proxy)?;
-        let report =
-            Report { release, is_k3s, source_revision: revision, resources, cluster, settings, findings };
+        let report = Report {
+            release,
+            is_k3s,
+            source_revision: revision,
+            resources,
+            cluster,
+            settings,
+            server_flags,
+            findings,
+        };
         Ok(Self { report, state, keyring, pki: request.pki })
     }
 

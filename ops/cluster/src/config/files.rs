@@ -15,7 +15,7 @@ use command::failure::{Code, Failure, Step, with_causes};
 use json_tree::Value;
 
 use super::cluster::ClusterFlags;
-use super::k3s::{self, Translation, texts};
+use super::k3s::{self, texts};
 
 /// The directory of the files that are read without `--config`: config.yaml, then config.d/*.yaml in alphabetical order.
 const DIR: &str = "/etc/kontiki";
@@ -239,27 +239,6 @@ impl Setting {
     }
 }
 
-/// Translates a configuration file of k3s together with the files in the folder `FILE.d`. One of the two may be missing.
-///
-/// # Errors
-/// A file cannot be read or is invalid.
-pub fn translate_k3s(file: &Path) -> Result<Translation, Failure> {
-    let mut folder = file.as_os_str().to_owned();
-    folder.push(".d");
-    let mut paths = with_additions(file, folder.as_ref()).step(&format!("cannot read {}", file.display()))?;
-    if paths.is_empty() {
-        paths.push(file.to_owned());
-    }
-    let read = |path: &PathBuf| {
-        let refused = |why| Failure::new(Code::Usage, "cannot read the configuration of k3s").why(why);
-        match apiserver::read_yaml(path).map_err(|error| refused(with_causes(&error)))? {
-            keys @ (Value::Object(_) | Value::Null) => Ok(keys),
-            _ => Err(refused(format!("{} does not contain keys with values", path.display()))),
-        }
-    };
-    Ok(k3s::translate(&paths.iter().map(read).collect::<Result<Vec<_>, _>>()?))
-}
-
 /// Whether a flag is a setting that files and the environment may contain.
 pub fn is_setting(argument: &Arg) -> bool {
     !NO_SETTINGS.contains(&argument.get_id().as_str()) && !is_of_cluster(argument)
@@ -292,13 +271,8 @@ fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, String> {
 
 /// The configuration files in a directory, in the order in which they are read.
 fn present(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    with_additions(&dir.join("config.yaml"), &dir.join("config.d"))
-}
-
-/// A file if it exists, and then the YAML files of a folder in alphabetical order.
-fn with_additions(main: &Path, folder: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    match std::fs::read_dir(folder) {
+    let (main, mut files) = (dir.join("config.yaml"), Vec::new());
+    match std::fs::read_dir(dir.join("config.d")) {
         Ok(entries) => {
             for entry in entries {
                 let path = entry?.path();
@@ -314,7 +288,7 @@ fn with_additions(main: &Path, folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     }
     files.sort();
     if main.try_exists()? {
-        files.insert(0, main.to_owned());
+        files.insert(0, main);
     }
     Ok(files)
 }

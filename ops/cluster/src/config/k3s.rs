@@ -1,11 +1,15 @@
-//! Translates the configuration of k3s. It is pure, and the table `k3s.tsv` has the keys.
+//! Translates the configuration of k3s. `options` reads it, and the table `k3s.tsv` has the keys.
 //!
 //! No key is dropped without a remark. A remark never contains a value that may be a secret.
+
+mod options;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use json_tree::Value;
+
+pub use options::Options;
 
 const TABLE: &str = include_str!("k3s.tsv");
 /// The settings of Kontiki that are lists.
@@ -53,19 +57,56 @@ pub struct Row {
     pub remark: &'static str,
 }
 
-/// Translates the contents of config.yaml and of the files in config.yaml.d, in the order in which k3s reads them. A later
-/// key replaces an earlier one, unless it ends with `+`.
-pub fn translate(files: &[Value]) -> Translation {
-    let mut merged: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    let mut translation = Translation::default();
-    for (key, value) in files.iter().filter_map(Value::as_object).flatten() {
-        match (texts(value), key.strip_suffix('+')) {
-            (None, _) => translation.remark(key, "its value is neither a text nor a list of texts", true),
-            (Some(values), Some(key)) => merged.entry(key).or_default().extend(values),
-            (Some(values), None) => drop(merged.insert(key, values)),
+/// A flag of k3s with its value, and the line of the table that says what becomes of it.
+pub struct Flag {
+    /// Such as `node-name` or `kubelet-arg:max-pods`.
+    pub key: String,
+    /// It may be a secret, unless the action of the row writes it to a setting.
+    pub value: String,
+    /// For a flag that the table lacks, this row has the action `manual`.
+    pub row: Row,
+}
+
+impl Flag {
+    /// The name and the value of the setting of Kontiki.
+    pub fn setting(&self) -> (&'static str, &str) {
+        self.row.setting.split_once('=').unwrap_or((self.row.setting, &self.value))
+    }
+
+    /// Nothing is returned for a switch that is off.
+    fn of(key: &str, value: &str) -> Option<Self> {
+        let (with_value, switched_on) = (format!("{key}={value}"), format!("{key}=true"));
+        let manual = |remark| Row { key: "", action: "manual", setting: "", remark };
+        let row = match rows().find(|row| row.key == with_value || matches(row.key, key)) {
+            Some(row) => row,
+            None if !rows().any(|row| row.key == switched_on) => manual("this key is unknown"),
+            None if value == "false" => return None,
+            None => manual("it must be true or false"),
+        };
+        Some(Self { key: key.to_owned(), value: value.to_owned(), row })
+    }
+}
+
+/// The flags that are in effect, with one for each item of `disable`.
+pub fn flags(options: &Options) -> Vec<Flag> {
+    let mut flags = Vec::new();
+    for key in options.keys() {
+        let value = [options.value(key).unwrap_or_default()];
+        match key {
+            "disable" => flags.extend(parts(&value).filter_map(|part| Flag::of(key, part))),
+            _ => flags.extend(Flag::of(key, &value[0])),
         }
     }
-    merged.iter().for_each(|(key, values)| translation.add(key, values));
+    flags
+}
+
+/// The configuration file of Kontiki for these flags.
+pub fn translate(options: &Options) -> Translation {
+    let mut translation = Translation::default();
+    for key in &options.shapeless {
+        translation.remark(key, "its value is neither a text nor a list of texts", true);
+    }
+    flags(options).iter().for_each(|flag| translation.add(flag));
     translation
 }
 
@@ -77,8 +118,9 @@ pub(crate) fn equivalent(key: &str, values: &[String]) -> Option<String> {
     let key = key.trim_end_matches('+');
     let is_of_key = |row: Row| matches(row.key.split(['=', ':']).next().unwrap_or_default(), key);
     rows().find(|row| is_of_key(*row))?;
-    let mut translation = Translation::default();
-    translation.add(key, values);
+    let mut options = Options::default();
+    values.iter().for_each(|value| options.push(key, value));
+    let translation = translate(&options);
     let node = translation.node.iter().map(|setting| format!("write {}", line(setting)));
     let cluster = translation.cluster.iter().map(|setting| format!("write {} below cluster", line(setting)));
     let remarks = translation.remarks.iter().map(|remark| match remark.key == key {
@@ -116,34 +158,9 @@ pub(crate) fn texts(value: &Value) -> Option<Vec<String>> {
 }
 
 impl Translation {
-    fn add(&mut self, key: &str, values: &[String]) {
-        match key {
-            "disable" => parts(values).for_each(|part| self.add_value(key, &format!("{key} {part}"), part)),
-            "kube-controller-arg" => self.add("kube-controller-manager-arg", values),
-            _ if rows().any(|row| row.key.strip_suffix(":*") == Some(key)) => {
-                for argument in values {
-                    let argument = argument.trim_start_matches('-');
-                    let (flag, value) = argument.split_once('=').unwrap_or((argument, "true"));
-                    self.add_value(&format!("{key}:{flag}"), &format!("{key} {flag}"), value);
-                }
-            }
-            _ if values.is_empty() => {}
-            _ => self.add_value(key, key, &values.join(",")),
-        }
-    }
-
-    /// `shown` is the name of the key in remarks.
-    fn add_value(&mut self, key: &str, shown: &str, value: &str) {
-        let (with_value, switched_on) = (format!("{key}={value}"), format!("{key}=true"));
-        let Some(row) = rows().find(|row| row.key == with_value || matches(row.key, key)) else {
-            match rows().any(|row| row.key == switched_on) {
-                true if value == "false" => {}
-                true => self.remark(shown, "it must be true or false", true),
-                false => self.remark(shown, "this key is unknown", true),
-            }
-            return;
-        };
-        let (setting, value) = row.setting.split_once('=').unwrap_or((row.setting, value));
+    fn add(&mut self, flag: &Flag) {
+        let (Flag { key, row, .. }, (setting, value)) = (flag, flag.setting());
+        let shown = &if key == "disable" { format!("{key} {}", flag.value) } else { key.replace(':', " ") };
         match row.action {
             "node" | "cluster" => self.set(row.action == "cluster", setting, value),
             "running" => self.remark(shown, &format!("run kontiki config set {setting}={value}"), true),
@@ -251,7 +268,7 @@ mod tests {
         });
         let later =
             json!({"node-name": "new", "tls-san+": ["c"], "kube-apiserver-arg": "anonymous-auth=false"});
-        let text = translate(&[main, later]).to_string();
+        let text = translate(&Options::of_mappings(&[main, later])).to_string();
         let (file, remarks) = text.split_once("# Not carried over:\n").expect("some keys are missing");
         let expected = r#"anonymous-auth: false
 disable: ["ingress", "network-policy"]

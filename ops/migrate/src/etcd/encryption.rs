@@ -82,6 +82,16 @@ impl Encryption {
         self.0.iter().flat_map(|rule| &rule.resources).filter(|name| !name.contains('*') && self.covers(name))
     }
 
+    /// Whether no file was given.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether a KMS provider writes any resource.
+    pub(crate) fn has_kms(&self) -> bool {
+        self.0.iter().any(|rule| rule.first == "kms")
+    }
+
     /// Whether resources are covered that have no name in the file.
     pub(crate) fn has_wildcard(&self) -> bool {
         let mut names =

@@ -9,7 +9,7 @@ use http::{Request, StatusCode, header};
 use json_tree::Value;
 use kontiki_cluster::kubeconfig::{ANSWER_MAX, Remote};
 
-use super::findings::Level;
+use super::entries::{NO_VERSION, RUNNING};
 use super::objects::Objects;
 
 const JSON: &str = "application/json";
@@ -64,9 +64,7 @@ pub(super) async fn read(remote: &Remote, objects: &mut Objects) -> Result<u64, 
             if collection.plural == "events" && collection.api_version == "v1" { "" } else { revision };
         collection.list(remote, exact, &mut |object| objects.add_listed(object)).await?;
     }
-    let text =
-        format!("The source is running. What it accepts after revision {revision} is not in this import.");
-    objects.findings.add(Level::Action, "source", &text, None);
+    objects.findings.add(RUNNING, &[revision], None);
     revision.parse().step("cannot read the revision of the source")
 }
 
@@ -81,8 +79,7 @@ impl Collection {
         conditions.iter().find(|one| one["type"] == "Established" && one["status"] == "True")?;
         let served = list_at(definition, "spec.versions").iter().filter(|version| version["served"] == true);
         let Some(version) = served.max_by_key(|version| version["storage"] == true) else {
-            let text = "These definitions serve no version, so the API does not show their objects. Import a snapshot.";
-            objects.findings.add(Level::Loss, "APIs", text, Some(str_at(definition, "metadata.name")));
+            objects.findings.add(NO_VERSION, &[], Some(str_at(definition, "metadata.name")));
             return None;
         };
         let api_version = format!("{}/{}", str_at(definition, "spec.group"), str_at(version, "name"));

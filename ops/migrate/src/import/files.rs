@@ -10,9 +10,10 @@ use apiserver::transfer::{DEFINITIONS_PREFIX, PREFIX};
 use command::failure::{Code, Failure};
 use prost::Message;
 
-use super::findings::Level;
+use super::entries::{FOREIGN_KEYS, NO_CHECKSUM, OTHER_ETCD, OTHER_ETCD_OF_EVENTS};
 use super::objects::Objects;
 use super::sqlite::{self, Datastore};
+use super::survey::API_SERVER;
 use crate::etcd::Record;
 use crate::etcd::encryption::{Encryption, is_encrypted};
 use crate::etcd::snapshot::{self, Snapshot};
@@ -44,8 +45,8 @@ pub(super) fn read(path: &Path, encryption: &Encryption, objects: &mut Objects) 
     File::open(path).and_then(|file| file.take(64).read_to_end(&mut start)).map_err(failed)?;
     if sqlite::has_magic(&start) {
         let datastore = Datastore::open(path).map_err(failed)?;
-        if let Some((level, text)) = sqlite::doubt_about_log(path, &start).map_err(failed)? {
-            objects.findings.add(level, "source", text, None);
+        if let Some(entry) = sqlite::doubt_about_log(path, &start).map_err(failed)? {
+            objects.findings.add(entry, &[], None);
         }
         let get = |key: &str| datastore.get(key).map_err(failed);
         return each(datastore.keys().collect(), &get, encryption, objects).map(|()| datastore.revision);
@@ -55,9 +56,7 @@ pub(super) fn read(path: &Path, encryption: &Encryption, objects: &mut Objects) 
     }
     let snapshot = Snapshot::open(path).map_err(failed)?;
     if !snapshot.has_checksum {
-        let text = "The file has no checksum, so it is from a data directory of etcd. It lacks the last writes unless etcd \
-                    was stopped regularly. Prefer `etcdctl snapshot save`.";
-        objects.findings.add(Level::Action, "source", text, None);
+        objects.findings.add(NO_CHECKSUM, &[], None);
     }
     let get = |key: &str| snapshot.get(key).map_err(failed);
     each(snapshot.keys().collect(), &get, encryption, objects).map(|()| snapshot.revision)
@@ -87,10 +86,7 @@ fn each(
             // The keys of a group such as health.example.com begin with this key of k3s.
             "/registry/health" => {}
             _ if INTERNAL.iter().any(|start| key.starts_with(start)) => {}
-            _ if !key.starts_with(PREFIX) => {
-                let text = "Another program than Kubernetes keeps these keys in the datastore. Give it an etcd of its own.";
-                objects.findings.add(Level::Loss, "keys", text, Some(key));
-            }
+            _ if !key.starts_with(PREFIX) => objects.findings.add(FOREIGN_KEYS, &[], Some(key)),
             _ => {
                 let record = get(key)?;
                 let was_encrypted = is_encrypted(&record.value);
@@ -107,12 +103,10 @@ fn each(
 
 /// An API server can keep resources in further clusters of etcd. Each item of its flag is `GROUP/RESOURCE#URLS`.
 fn report_other_datastores(Objects { survey, findings, .. }: &mut Objects) {
-    let flags = survey.flags.iter().filter(|((_, name), _)| name == "etcd-servers-overrides");
-    let items = flags.flat_map(|(_, values)| values).flat_map(|value| value.split(','));
-    for (resource, _) in items.filter_map(|item| item.split_once('#')) {
-        let level = if resource == "/events" { Level::Note } else { Level::Loss };
-        let text = "The source keeps these resources in another etcd, so the file lacks them.";
-        findings.add(level, "source", text, Some(resource.trim_start_matches('/')));
+    let overrides = survey.flag(API_SERVER, "etcd-servers-overrides");
+    for (resource, _) in overrides.split(',').filter_map(|item| item.split_once('#')) {
+        let entry = if resource == "/events" { OTHER_ETCD_OF_EVENTS } else { OTHER_ETCD };
+        findings.add(entry, &[], Some(resource.trim_start_matches('/')));
     }
 }
 

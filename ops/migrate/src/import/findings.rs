@@ -4,28 +4,21 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::entries::{Entry, Level};
+
 /// The number of objects that a finding names.
 const NAMED_MAX: usize = 5;
 
-/// How much a finding matters, the most severe first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Level {
-    /// Data would be lost. The import needs the user's consent.
-    Loss,
-    /// Something stops working unless the user acts.
-    Action,
-    /// The user need not act.
-    Note,
-}
-
 /// Something that does not carry over from the source.
 #[derive(Debug, Serialize)]
+#[non_exhaustive]
 pub struct Finding {
     /// How much it matters.
     pub level: Level,
-    /// A stable name for programs that read the output.
+    /// What it is about. Programs that read the output can rely on this name.
     pub topic: &'static str,
+    /// The kind of finding, which is stable too.
+    pub id: &'static str,
     /// What happens, and what to do.
     pub text: String,
     /// The number of objects that it concerns.
@@ -35,19 +28,22 @@ pub struct Finding {
 }
 
 #[derive(Default)]
-pub(super) struct Findings(BTreeMap<(Level, &'static str, String), (usize, Vec<String>)>);
+pub(super) struct Findings(BTreeMap<(Entry, String), (usize, Vec<String>)>);
 
 impl Findings {
-    pub(super) fn add(&mut self, level: Level, topic: &'static str, text: &str, object: Option<&str>) {
-        let (count, objects) = self.0.entry((level, topic, text.to_owned())).or_default();
+    /// `values` fill the gaps in the text of the entry.
+    pub(super) fn add(&mut self, entry: Entry, values: &[&str], object: Option<&str>) {
+        let (count, objects) = self.0.entry((entry, entry.text(values))).or_default();
         *count += usize::from(object.is_some());
         objects.extend(object.filter(|_| *count <= NAMED_MAX).map(str::to_owned));
     }
 
     /// The most serious ones first.
     pub(super) fn sorted(self) -> Vec<Finding> {
-        let all = self.0.into_iter();
-        all.map(|((level, topic, text), (count, objects))| Finding { level, topic, text, count, objects })
-            .collect()
+        let finding = |((entry, text), (count, objects)): ((Entry, String), (usize, Vec<String>))| {
+            let (level, topic, id) = entry.head();
+            Finding { level, topic, id, text, count, objects }
+        };
+        self.0.into_iter().map(finding).collect()
     }
 }

@@ -1,69 +1,37 @@
-//! Finds what is imported unchanged, but does not work as before: add-ons, volume types, classes, annotations and flags.
+//! Finds what is imported unchanged, but does not work as before: add-ons, volume types, classes, annotations, and
+//! what the programs of the source did by themselves.
 
-use api_objects::tree::{at, entries_at, list_at, str_at, strings_at};
+use api_objects::tree::{at, entries_at, list_at, str_at};
 use json_tree::Value;
+use kontiki_cluster::config::cluster::ClusterSettings;
 use raft_store::Key;
 
-use super::findings::{Findings, Level};
+use super::entries::{self, Entry};
+use super::findings::Findings;
 use super::pki::Pki;
-use super::survey::{SUPERVISOR, Survey};
+use super::survey::{API_SERVER, Survey};
+use crate::etcd::encryption::Encryption;
 
-/// The beginning of the name of a Deployment or DaemonSet, the add-on, and what happens to it.
-const ADD_ONS: [(&[&str], &str, &str); 8] = [
+/// The beginnings of the name of a Deployment or DaemonSet, and what happens to the add-on.
+const ADD_ONS: [(&str, Entry); 9] = [
+    ("coredns rke2-coredns", entries::CORE_DNS),
+    ("kube-proxy", entries::KUBE_PROXY),
+    ("traefik rke2-traefik rke2-ingress-nginx ingress-nginx-controller", entries::INGRESS_CONTROLLER),
+    ("svclb-", entries::SERVICE_LB),
+    ("metallb kube-vip-cloud-provider", entries::OTHER_BALANCER),
+    ("local-path-provisioner", entries::LOCAL_PATH),
+    ("metrics-server rke2-metrics-server", entries::METRICS_SERVER),
     (
-        &["coredns", "rke2-coredns"],
-        "CoreDNS",
-        "It keeps running for the old nodes. Nodes of Kontiki answer at the same address themselves, and do not read the \
-         Corefile. Delete it after the last old node.",
+        "kube-flannel calico-node cilium canal rke2-canal kube-router weave-net antrea-agent",
+        entries::CNI_PLUGIN,
     ),
-    (
-        &["kube-proxy"],
-        "kube-proxy",
-        "It keeps running, also on new nodes: start them with --disable proxy. After the last old node, delete it and remove \
-         that flag.",
-    ),
-    (
-        &["traefik", "rke2-traefik", "rke2-ingress-nginx", "ingress-nginx-controller"],
-        "ingress controller",
-        "It keeps running and serving its class. To use Kontiki's instead, change the class of each Ingress to kontiki.",
-    ),
-    (
-        &["svclb-"],
-        "ServiceLB",
-        "Its pods keep forwarding, also on new nodes. Its controller was a part of the old servers, so these Services keep \
-         the addresses that they have. To let Kontiki take one over, delete its DaemonSet and clear its status.loadBalancer.",
-    ),
-    (
-        &["local-path-provisioner"],
-        "local-path",
-        "It keeps running, and its volumes stay in their directories. A new node finds them if it has the host name of the \
-         old one. k3s-uninstall.sh deletes /var/lib/rancher/k3s/storage with this data.",
-    ),
-    (
-        &["metrics-server", "rke2-metrics-server"],
-        "metrics-server",
-        "It keeps running. Kontiki serves these metrics itself after you delete it with its APIService.",
-    ),
-    (
-        &[
-            "kube-flannel",
-            "calico-node",
-            "cilium",
-            "canal",
-            "rke2-canal",
-            "kube-router",
-            "weave-net",
-            "antrea-agent",
-        ],
-        "CNI plugin",
-        "It keeps running, also on new nodes: start them with --cni none.",
-    ),
-    (
-        &["konnectivity-agent"],
-        "Konnectivity",
-        "Its server was a part of the old control plane. The new servers must reach nodes and pods directly.",
-    ),
+    ("konnectivity-agent", entries::KONNECTIVITY),
 ];
+
+/// The fields of a KubeletConfiguration that kubeadm always writes, and that only connect a kubelet with its cluster and host.
+const KUBELET_PLUMBING: &str = "apiVersion authentication authorization cgroupDriver clusterDNS clusterDomain \
+    containerRuntimeEndpoint healthzBindAddress healthzPort kind logging resolvConf rotateCertificates serverTLSBootstrap \
+    staticPodPath";
 
 /// The volume types that no node of Kontiki mounts and no controller attaches.
 const IN_TREE: [&str; 16] = [
@@ -85,17 +53,6 @@ const IN_TREE: [&str; 16] = [
     "vsphereVolume",
 ];
 
-/// Flags that the import carries over, or that only connect the programs of the source with each other.
-const HARMLESS_FLAGS: &str = "advertise-address allocate-node-cidrs allow-privileged api-audiences authentication-kubeconfig \
-    authorization-kubeconfig bind-address cert-dir client-ca-file cluster-cidr cluster-name cluster-signing-* controllers \
-    default-not-ready-toleration-seconds default-unreachable-toleration-seconds enable-aggregator-routing \
-    enable-bootstrap-token-auth encryption-provider-config* etcd-* feature-gates kubeconfig kubelet-certificate-authority \
-    kubelet-client-* kubelet-preferred-address-types leader-elect* profiling proxy-client-* requestheader-* root-ca-file \
-    secure-port service-account-extend-token-expiration service-account-issuer service-account-jwks-uri \
-    service-account-key-file service-account-private-key-file service-account-signing-key-file service-cluster-ip-range \
-    service-node-port-range storage-backend tls-cert-file tls-private-key-file use-service-account-credentials v \
-    authorization-mode=Node,RBAC enable-admission-plugins=NodeRestriction";
-
 /// An object as a finding names it.
 pub(super) fn name(key: &Key) -> String {
     let plural = key.resource.split('.').next().unwrap_or_default();
@@ -104,23 +61,21 @@ pub(super) fn name(key: &Key) -> String {
 }
 
 pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut Findings) {
-    let mut add = |level, topic, text: &str| findings.add(level, topic, text, Some(&name(key)));
+    let mut add = |entry, values: &[&str]| findings.add(entry, values, Some(&name(key)));
     match &*key.resource {
         "deployments.apps" | "daemonsets.apps" => {
+            // The manifests of MetalLB name only their namespace after it.
+            let name = if &*key.namespace == "metallb-system" { "metallb" } else { &*key.name };
             let found =
-                ADD_ONS.iter().find(|(names, ..)| names.iter().any(|start| key.name.starts_with(start)));
-            found.into_iter().for_each(|(_, add_on, text)| add(Level::Note, add_on, text));
+                ADD_ONS.iter().find(|(names, _)| names.split(' ').any(|start| name.starts_with(start)));
+            found.into_iter().for_each(|(_, entry)| add(*entry, &[]));
         }
         "pods" => list_at(tree, "spec.volumes").iter().for_each(|volume| of_volume(volume, &mut add)),
         "persistentvolumes" => of_volume(&tree["spec"], &mut add),
         "storageclasses.storage.k8s.io" => {
             let provisioner = str_at(tree, "provisioner");
             if provisioner.starts_with("kubernetes.io/") && provisioner != "kubernetes.io/no-provisioner" {
-                add(
-                    Level::Action,
-                    "classes",
-                    "These classes get no new volumes. Use the name of a CSI driver as the provisioner.",
-                );
+                add(entries::CLASSES, &[]);
             }
         }
         "ingresses.networking.k8s.io" => {
@@ -128,78 +83,74 @@ pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut Findings) {
                 name.contains("ingress.kubernetes.io/") || name.contains("haproxy")
             };
             if entries_at(tree, "metadata.annotations").iter().any(is_of_controller) {
-                let text = "Kontiki's ingress ignores the annotations of other controllers, also those for authentication, \
-                            until you set ingress-annotations=apply; it then applies the common ones of ingress-nginx. \
-                            Keep your controller, and start all hosts with --disable ingress.";
-                add(Level::Action, "annotations", text);
+                add(entries::ANNOTATIONS, &[]);
             }
         }
         "customresourcedefinitions.apiextensions.k8s.io"
             if at(tree, "spec.preserveUnknownFields").is_some_and(|is| *is == true) =>
         {
-            let text = "These definitions have spec.preserveUnknownFields from before 1.16. An update of their objects may \
-                        drop the fields that the schema lacks. Use x-kubernetes-preserve-unknown-fields in the schema.";
-            add(Level::Action, "APIs", text);
+            add(entries::PRESERVED_FIELDS, &[]);
         }
-        "helmcharts.helm.cattle.io" | "addons.k3s.cattle.io" => {
-            let text = "Their controller was a part of the old servers. What it has installed stays; changes have no effect.";
-            add(Level::Action, "k3s", text);
+        "helmcharts.helm.cattle.io" | "addons.k3s.cattle.io" => add(entries::CONTROLLERS_OF_K3S, &[]),
+        "nodes"
+            if entries_at(tree, "metadata.labels")
+                .iter()
+                .any(|(name, _)| name.ends_with("cattle.io/enablelb")) =>
+        {
+            add(entries::BALANCING_NODES, &[]);
         }
         _ => {}
     }
-    if &*key.resource == "nodes"
-        && strings_at(tree, "metadata.finalizers").iter().any(|one| one.starts_with("wrangler."))
-    {
-        let text = "No controller removes the finalizers of these nodes. Before you delete one: kubectl patch node NAME -p \
-                    '{\"metadata\":{\"finalizers\":null}}'";
-        add(Level::Action, "k3s", text);
-    }
 }
 
-fn of_volume(source: &Value, add: &mut impl FnMut(Level, &'static str, &str)) {
-    for kind in IN_TREE.into_iter().filter(|kind| source[*kind].is_object()) {
-        let text = format!(
-            "Kontiki neither attaches nor mounts volumes of the type {kind}, and running pods may lose them. Replace them by \
-             CSI volumes on the source."
-        );
-        add(Level::Loss, "volumes", &text);
-    }
+fn of_volume(source: &Value, add: &mut impl FnMut(Entry, &[&str])) {
+    IN_TREE
+        .into_iter()
+        .filter(|kind| source[*kind].is_object())
+        .for_each(|kind| add(entries::IN_TREE, &[kind]));
 }
 
 pub(super) fn of_cluster(survey: &Survey, pki: Option<&Pki>, findings: &mut Findings) {
-    for ((program, name), values) in survey.flags.iter().filter(|((program, _), _)| *program != SUPERVISOR) {
-        let whole = format!("{name}={}", values.join(","));
-        let matches = |known: &str| {
-            known.strip_suffix('*').map_or(known == name || known == whole, |start| name.starts_with(start))
-        };
-        if !HARMLESS_FLAGS.split_whitespace().any(matches) {
-            let text =
-                format!("The flag --{name} of {program} does not carry over; see `kontiki server --help`.");
-            findings.add(Level::Action, "flags", &text, None);
+    let is_on = |key: &str| survey.option(key) == "true";
+    let is_unsigned = survey.kubelet.is_object() && survey.kubelet["serverTLSBootstrap"] != true;
+    let facts = [
+        (entries::NO_FLAGS, !survey.shows_flags),
+        (entries::AGENTS_OF_K3S, survey.is_of_rancher()),
+        (entries::FILES_OF_K3S, survey.is_of_rancher()),
+        (entries::SNAPSHOTS, survey.has_embedded_etcd && !is_on("etcd-disable-snapshots")),
+        (entries::POLICIES, survey.option("flannel-backend") == "none" && !is_on("disable-network-policy")),
+        (entries::NO_PKI, pki.is_none()),
+        (entries::UNSIGNED_KUBELETS, is_unsigned),
+    ];
+    facts.into_iter().filter(|(_, holds)| *holds).for_each(|(entry, _)| findings.add(entry, &[], None));
+    for (entry, file) in pki.iter().flat_map(|pki| &pki.remarks) {
+        findings.add(*entry, file.as_deref().as_slice(), None);
+    }
+    for (name, value) in survey.kubelet.as_object().into_iter().flatten() {
+        // Go writes these values for fields that are not set.
+        let is_unset =
+            *value == "0s" || *value == "" || value.as_object().is_some_and(|keys| keys.is_empty());
+        if !is_unset && !KUBELET_PLUMBING.split_whitespace().any(|known| known == name) {
+            findings.add(entries::KUBELET_FIELD, &[name], Some("configmaps/kube-system/kubelet-config"));
         }
     }
-    let mut add = |level, topic, text: &str| findings.add(level, topic, text, None);
-    if survey.flags.is_empty() {
-        let text = "The source does not show its flags. Give the servers its settings for authentication, authorization, \
-                    admission and audit yourself.";
-        add(Level::Action, "flags", text);
+}
+
+/// Says which encryption of the source the new cluster lacks.
+pub(super) fn of_encryption(
+    survey: &Survey,
+    cluster: &ClusterSettings,
+    encryption: &Encryption,
+    findings: &mut Findings,
+) {
+    if survey.encrypts_pods() {
+        let entry = if cluster.pod_encryption { entries::ENCRYPTED_PODS } else { entries::UNENCRYPTED_PODS };
+        findings.add(entry, &[], None);
     }
-    if matches!(survey.distribution, Some("k3s" | "rke2")) {
-        let text = "Its agents cannot start without a server of their own kind, and its built-in pod network and \
-                    NetworkPolicies end with them. Replace the nodes right after the import.";
-        add(Level::Action, "k3s", text);
+    if encryption.is_empty() && !survey.flag(API_SERVER, "encryption-provider-config").is_empty() {
+        findings.add(entries::UNKNOWN_ENCRYPTION, &[], None);
     }
-    match pki {
-        Some(pki) => pki.remarks.iter().for_each(|text| add(Level::Action, "keys", text)),
-        None => {
-            let text = "Without --pki, the cluster gets a new CA and a new service account signing key. All kubeconfigs, kubelets \
-                        and running pods lose their access.";
-            add(Level::Action, "keys", text);
-        }
-    }
-    if survey.has_unsigned_kubelets {
-        let text = "Kontiki verifies the certificates of nodes, so logs and exec fail for kubelets that sign their own. Set \
-                    serverTLSBootstrap: true, or replace the nodes.";
-        add(Level::Action, "nodes", text);
+    if encryption.has_kms() {
+        findings.add(entries::KMS, &[], None);
     }
 }

@@ -15,9 +15,13 @@ use raft_store::backup::Frozen;
 use raft_store::{Entry, Key, Object, Revision};
 use restoration::{Decision, State, Warning};
 
-use super::findings::{Finding, Findings, Level};
-use super::inspection;
+use super::entries::{
+    MISPLACED, NEW_TOKENS, OBJECTS_AFFECTED, OBJECTS_LOST, OLD_VERSION, UNKNOWN_FIELD, UNREADABLE,
+    UNREADABLE_EVENTS, UNSERVED, WILDCARD,
+};
+use super::findings::{Finding, Findings};
 use super::survey::Survey;
+use super::{finalizers, inspection};
 use crate::etcd::Record;
 use crate::etcd::encryption::Encryption;
 
@@ -40,6 +44,8 @@ pub(super) struct Objects {
     revisions: HashSet<u64>,
     /// The objects that get a new revision.
     changed: Vec<Object>,
+    /// The objects whose finalizers depend on the flags of the source, with their revisions.
+    doubtful: Vec<(Decoded, Option<(u64, u64)>)>,
     /// The resources that the source encrypts.
     encrypted: BTreeSet<String>,
     /// Whether the cluster keeps the authority and the key that signs tokens.
@@ -56,14 +62,13 @@ impl Objects {
             entries: Vec::new(),
             revisions: HashSet::new(),
             changed: Vec::new(),
+            doubtful: Vec::new(),
             encrypted: BTreeSet::new(),
             keeps_keys,
         };
         encryption.named().for_each(|resource| objects.encrypt(resource));
         if encryption.has_wildcard() {
-            let text = "Kontiki has no wildcards for encryption. The setting encrypt-resources lists the resources that have \
-                        encrypted objects now; add others when you begin to use them.";
-            objects.findings.add(Level::Action, "encryption", text, None);
+            objects.findings.add(WILDCARD, &[], None);
         }
         objects
     }
@@ -75,8 +80,7 @@ impl Objects {
             Err(error) => return self.lose(&record.key, &error),
         };
         if self.converter.etcd_key(&decoded.key()) != record.key {
-            let text = "These values are not under the keys of their objects, so the source does not serve them either.";
-            return self.findings.add(Level::Loss, "keys", text, Some(&record.key));
+            return self.findings.add(MISPLACED, &[], Some(&record.key));
         }
         if was_encrypted {
             self.encrypt(decoded.resource());
@@ -96,6 +100,14 @@ impl Objects {
 
     /// Applies the rules for objects that come back. They need the whole source.
     pub(super) fn adapt(&mut self) -> Result<(), Failure> {
+        for (mut decoded, revisions) in std::mem::take(&mut self.doubtful) {
+            let key = decoded.key();
+            if !finalizers::release(&self.survey, &key, &mut decoded.tree, &mut self.findings) {
+                self.store(&decoded, revisions);
+            } else if !finalizers::is_deleted(&decoded.tree) {
+                self.store(&decoded, None);
+            }
+        }
         let changed =
             self.changed.iter().map(|object| Arc::new(Entry::new(object.clone(), Revision(1), Revision(1))));
         let last = Revision(self.revisions.iter().copied().fold(1, u64::max));
@@ -104,8 +116,8 @@ impl Objects {
         let plan = restoration::imported(State { view: whole.view(), open: &open });
         for Warning { key, text } in &plan.warnings {
             let is_lost = plan.decisions.get(key) == Some(&Decision::Delete);
-            let (level, topic) = (if is_lost { Level::Loss } else { Level::Note }, "objects");
-            self.findings.add(level, topic, &format!("Each of these {text}."), Some(&inspection::name(key)));
+            let entry = if is_lost { OBJECTS_LOST } else { OBJECTS_AFFECTED };
+            self.findings.add(entry, &[text], Some(&inspection::name(key)));
         }
         self.entries.retain(|entry| !plan.decisions.contains_key(&entry.object.key));
         self.changed.retain(|object| !plan.decisions.contains_key(&object.key));
@@ -170,15 +182,23 @@ impl Objects {
         }
         inspection::of_object(&key, &decoded.tree, &mut self.findings);
         for field in &decoded.unknown {
-            let text = format!("Kontiki does not know the field {field} of {}.", key.resource);
-            self.findings.add(Level::Loss, "fields", &text, Some(&inspection::name(&key)));
+            self.findings.add(UNKNOWN_FIELD, &[field, &key.resource], Some(&inspection::name(&key)));
         }
         if !self.keeps_keys && restoration::forget_token(&key, &mut decoded.tree) {
-            let text = "These Secrets get new tokens, because the old ones are invalid without --pki.";
-            self.findings.add(Level::Action, "keys", text, Some(&inspection::name(&key)));
+            self.findings.add(NEW_TOKENS, &[], Some(&inspection::name(&key)));
             revisions = None;
         }
-        let object = match self.converter.object(&decoded) {
+        if finalizers::are_doubtful(&key, &decoded.tree) {
+            self.doubtful.push((decoded, revisions));
+        } else {
+            self.store(&decoded, revisions);
+        }
+    }
+
+    /// `revisions` are those of the last change and of the creation. An object without them gets a new one.
+    fn store(&mut self, decoded: &Decoded, revisions: Option<(u64, u64)>) {
+        let key = decoded.key();
+        let object = match self.converter.object(decoded) {
             Ok(object) => object,
             Err(error) => return self.lose(&inspection::name(&key), &error),
         };
@@ -209,26 +229,14 @@ impl Objects {
     }
 
     fn lose(&mut self, name: &str, error: &TransferError) {
-        let (level, topic, text) = match error {
+        let (entry, values): (_, &[&str]) = match error {
             // They expire within an hour, and a truncated message may be no valid UTF-8.
-            _ if name.starts_with("/registry/events/") => {
-                (Level::Note, "Events", "These Events cannot be read.".to_owned())
-            }
-            TransferError::Unserved(kind) => (Level::Loss, "APIs", format!("Kontiki does not serve {kind}.")),
-            TransferError::OldVersion(kind) => {
-                let fix =
-                    "Write them again on the source: kubectl get KIND -A -o json | kubectl replace -f -";
-                (
-                    Level::Loss,
-                    "APIs",
-                    format!("These objects are stored as {kind}, which Kontiki cannot read. {fix}"),
-                )
-            }
-            TransferError::Invalid(why) => {
-                (Level::Loss, "objects", format!("These objects cannot be read: {why}."))
-            }
+            _ if name.starts_with("/registry/events/") => (UNREADABLE_EVENTS, &[]),
+            TransferError::Unserved(kind) => (UNSERVED, &[kind]),
+            TransferError::OldVersion(kind) => (OLD_VERSION, &[kind]),
+            TransferError::Invalid(why) => (UNREADABLE, &[why]),
         };
-        self.findings.add(level, topic, &text, Some(name));
+        self.findings.add(entry, values, Some(name));
     }
 
     /// Keeps a resource encrypted.

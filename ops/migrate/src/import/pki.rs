@@ -14,6 +14,8 @@ use command::private_file::write_private;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
+use super::entries::{Entry, SEVERAL_CERTIFICATES, SEVERAL_KEYS, TWO_AUTHORITIES};
+
 /// The names of the files of a distribution. Those of authorities lack `.crt` and `.key`.
 struct Layout {
     servers: &'static str,
@@ -42,8 +44,8 @@ pub struct Pki {
     lineage: Option<Lineage>,
     front_proxy: Option<Authority>,
     tokens: Key,
-    /// What the user has to know.
-    pub(super) remarks: Vec<String>,
+    /// What the user has to know, with the file that it concerns.
+    pub(super) remarks: Vec<(Entry, Option<String>)>,
 }
 
 impl Pki {
@@ -65,19 +67,14 @@ impl Pki {
         };
         let lineage = clients.map(both).transpose()?;
         if lineage.is_some() {
-            let text = "Both CAs are trusted, as in a rotation, and that of the servers signs. When no old kubeconfig \
-                        or node is left: kontiki cert rotate-ca --finish";
-            remarks.push(text.to_owned());
+            remarks.push((TWO_AUTHORITIES, None));
         }
         let path = dir.join(layout.tokens);
         let text = text(&path)?;
         let tokens = Key::from_pem(text.as_bytes())
             .ok_or_else(|| unusable(&path, "it does not begin with an RSA key"))?;
         if text.matches("-----BEGIN").count() > 1 {
-            remarks.push(format!(
-                "{} has several keys. Only tokens of the first one stay valid.",
-                layout.tokens
-            ));
+            remarks.push((SEVERAL_KEYS, Some(layout.tokens.to_owned())));
         }
         Ok(Self { authority, lineage, front_proxy, tokens, remarks })
     }
@@ -128,7 +125,11 @@ impl Pki {
     }
 }
 
-fn authority(dir: &Path, name: &str, remarks: &mut Vec<String>) -> Result<Authority, Failure> {
+fn authority(
+    dir: &Path,
+    name: &str,
+    remarks: &mut Vec<(Entry, Option<String>)>,
+) -> Result<Authority, Failure> {
     let (path, key_path) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
     let (certificate, key) = (text(&path)?, text(&key_path)?);
     let issued = IssuedCertificate::from_pem(certificate.as_bytes(), key.as_bytes());
@@ -140,7 +141,7 @@ fn authority(dir: &Path, name: &str, remarks: &mut Vec<String>) -> Result<Author
             .fix("renew it on the source, or omit --pki"));
     }
     if certificates(&certificate).len() > 1 {
-        remarks.push(format!("{name}.crt has several certificates. Only the first one is trusted, and clients must trust it directly."));
+        remarks.push((SEVERAL_CERTIFICATES, Some(format!("{name}.crt"))));
     }
     Authority::from_issued(issued).map_err(|error| unusable(&path, &with_causes(&error)))
 }

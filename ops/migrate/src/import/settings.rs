@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use command::failure::{Code, Failure};
 use json_tree::{Value, json};
 use kontiki_cluster::config::cluster::{ClusterFlags, ClusterSettings, RequestedSettings};
+use kontiki_cluster::config::k3s::Options;
 use netproxy::model::Range;
 
-use super::findings::{Findings, Level};
-use super::survey::{API_SERVER, CONTROLLERS, SUPERVISOR, Survey};
+use super::entries::{GATES, UNKNOWN_ISSUER};
+use super::findings::Findings;
+use super::survey::{API_SERVER, CONTROLLERS, Survey};
 
 /// The settings that never change. They must fit the addresses that Services and nodes have.
 pub(super) fn fixed(survey: &Survey, flags: &ClusterFlags) -> Result<ClusterSettings, Failure> {
@@ -16,27 +18,31 @@ pub(super) fn fixed(survey: &Survey, flags: &ClusterFlags) -> Result<ClusterSett
         survey.service_ranges.get("kubernetes").map(|ranges| ranges.join(",")).unwrap_or_default();
     let allocated: Vec<&str> =
         survey.allocated_addresses.iter().map(String::as_str).filter(|range| !range.is_empty()).collect();
-    let (allocated, is_rancher) = (allocated.join(","), matches!(survey.distribution, Some("k3s" | "rke2")));
+    let (allocated, is_rancher) = (allocated.join(","), survey.is_of_rancher());
     let (pods, services) = if is_rancher { ("10.42.0.0/16", "10.43.0.0/16") } else { ("", "") };
     let own = |name: &str| survey.own_cluster[name].as_str().unwrap_or_default();
-    let supervisor = |name: &str| survey.flag(SUPERVISOR, name);
+    let supervisor = |name: &str| survey.option(name);
     let of_flag = survey.flag(API_SERVER, "service-cluster-ip-range");
+    let dns = supervisor("cluster-dns");
     let candidates: [(&str, &[&str]); 4] = [
-        ("service-cidr", &[&of_object, of_flag, supervisor("service-cidr"), &allocated, services]),
+        ("service-cidr", &[&of_object, &of_flag, &supervisor("service-cidr"), &allocated, services]),
         (
             "cluster-cidr",
             &[
-                survey.flag(CONTROLLERS, "cluster-cidr"),
-                supervisor("cluster-cidr"),
+                &survey.flag(CONTROLLERS, "cluster-cidr"),
+                &supervisor("cluster-cidr"),
                 &survey.proxy_range,
                 own("cluster-cidr"),
                 pods,
             ],
         ),
-        ("cluster-dns", &[&survey.dns_address, own("cluster-dns")]),
-        ("cluster-domain", &[supervisor("cluster-domain"), &survey.domain, own("cluster-domain")]),
+        (
+            "cluster-dns",
+            &[&survey.dns_address, dns.split(',').next().unwrap_or_default(), own("cluster-dns")],
+        ),
+        ("cluster-domain", &[&supervisor("cluster-domain"), &survey.domain, own("cluster-domain")]),
     ];
-    let mut found = json!({"pod-encryption": survey.own_cluster["pod-encryption"]});
+    let mut found = json!({"pod-encryption": survey.encrypts_pods()});
     for (name, values) in candidates {
         found[name] =
             values.iter().find(|value| !value.is_empty()).map_or(Value::Null, |value| (*value).into());
@@ -96,21 +102,16 @@ pub(super) fn running(
         _ => format!("https://kubernetes.default.svc.{}", cluster.cluster_domain),
     };
     let own = |name: &str| survey.own_settings.get(name).cloned().unwrap_or_default();
-    let flag = |name: &str| survey.values(API_SERVER, name).join(",");
+    let flag = |name: &str| survey.flag(API_SERVER, name);
     let first =
         |values: &[String]| values.iter().find(|value| !value.is_empty()).cloned().unwrap_or_default();
     let issuer =
         first(&[flag("service-account-issuer"), survey.issuer.clone(), own("service-account-issuer")]);
     if issuer.is_empty() && survey.distribution.is_none() && !given.contains_key("service-account-issuer") {
-        let text = format!(
-            "The source does not show the issuer of its tokens. If it is not {usual}, the tokens of pods are refused; pass \
-             --set service-account-issuer=URL."
-        );
-        findings.add(Level::Action, "keys", &text, None);
+        findings.add(UNKNOWN_ISSUER, &[&usual], None);
     }
     let audiences = survey.distribution.filter(|name| *name != "k0s").map(|name| format!("{usual},{name}"));
-    let ports =
-        [flag("service-node-port-range"), survey.flag(SUPERVISOR, "service-node-port-range").to_owned()];
+    let ports = [flag("service-node-port-range"), survey.option("service-node-port-range")];
     let found = [
         ("api-audiences", first(&[flag("api-audiences"), audiences.unwrap_or_default()])),
         ("extend-token-expiration", flag("service-account-extend-token-expiration")),
@@ -149,10 +150,14 @@ pub(super) fn running(
 
 /// The gates of the source that Kontiki has. The others are reported.
 fn gates(survey: &Survey, findings: &mut Findings) -> String {
-    let lists =
-        survey.flags.iter().filter(|((_, name), _)| name == "feature-gates").flat_map(|(_, lists)| lists);
+    let of_host = |options: &Options| {
+        let keys = options.keys().filter(|key| key.ends_with(":feature-gates"));
+        keys.filter_map(|key| options.value(key)).collect::<Vec<_>>()
+    };
+    let lists: Vec<String> = survey.servers().flat_map(of_host).collect();
     let own = survey.own_settings.get("feature-gates");
-    let mut all: Vec<&str> = lists.chain(own).flat_map(|list| list.split(',')).map(str::trim).collect();
+    let mut all: Vec<&str> =
+        lists.iter().chain(own).flat_map(|list| list.split(',')).map(str::trim).collect();
     all.extend(survey.has_pod_groups.then_some("GenericWorkload=true"));
     all.extend(survey.has_migrations.then_some("StorageVersionMigrator=true"));
     if all.contains(&"GenericWorkload=true") || all.contains(&"GangScheduling=true") {
@@ -166,11 +171,6 @@ fn gates(survey: &Survey, findings: &mut Findings) -> String {
     };
     let (known, others): (Vec<&str>, Vec<&str>) =
         all.into_iter().filter(|gate| !gate.is_empty()).partition(is_known);
-    let text = format!(
-        "These feature gates cannot be set. Kontiki behaves as {}.{} does by default.",
-        k8s::version::MAJOR,
-        k8s::version::MINOR
-    );
-    others.into_iter().for_each(|gate| findings.add(Level::Action, "gates", &text, Some(gate)));
+    others.into_iter().for_each(|gate| findings.add(GATES, &[], Some(gate)));
     known.into_iter().filter(|gate| gate.ends_with("=true")).collect::<Vec<_>>().join(",")
 }

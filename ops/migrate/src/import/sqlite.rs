@@ -11,7 +11,7 @@ use std::path::Path;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use values::percent;
 
-use super::findings::Level;
+use super::entries::{Entry, LOG_DAMAGED, LOG_MISSING};
 use crate::etcd::Record;
 
 /// An open file. All reads are in one transaction, so they see one state although k3s may be running.
@@ -29,19 +29,15 @@ pub(super) fn has_magic(start: &[u8]) -> bool {
 
 /// Whether the write-ahead log of a database with this beginning is missing or cut off. SQLite then shows an earlier state
 /// without an error.
-pub(super) fn doubt_about_log(path: &Path, start: &[u8]) -> io::Result<Option<(Level, &'static str)>> {
+pub(super) fn doubt_about_log(path: &Path, start: &[u8]) -> io::Result<Option<Entry>> {
     const LOG_HEAD_BYTES: u64 = 32;
     const FRAME_HEAD_BYTES: u64 = 24;
-    const MISSING: &str = "No file with the ending -wal is beside the database. If the source has one, copy it too: it \
-                           contains the last writes.";
-    const DAMAGED: &str = "The file with the ending -wal is truncated or damaged, so the last writes may be missing. Stop k3s, \
-                           and copy both files again.";
     let mut name = path.canonicalize()?.into_os_string();
     name.push("-wal");
     let uses_log = start.get(18) == Some(&2);
     let log = match File::open(name) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            return Ok(uses_log.then_some((Level::Action, MISSING)));
+            return Ok(uses_log.then_some(LOG_MISSING));
         }
         log => log?,
     };
@@ -54,7 +50,7 @@ pub(super) fn doubt_about_log(path: &Path, start: &[u8]) -> io::Result<Option<(L
         }
         _ => length == 0,
     };
-    Ok((!is_whole).then_some((Level::Loss, DAMAGED)))
+    Ok((!is_whole).then_some(LOG_DAMAGED))
 }
 
 impl Datastore {

@@ -1,24 +1,38 @@
 //! What the objects of a cluster say about its release and about the flags of its control plane. Neither is stored as such.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use api_objects::tree::{entries_at, list_at, str_at, strings_at};
 use command::failure::{Code, Failure};
 use json_tree::Value;
+use kontiki_cluster::config::k3s::{self, Options};
 use raft_store::Key;
 
 /// The oldest minor release that is imported.
 const MINOR_MIN: u32 = 30;
 /// A ClusterRole that every API server creates from that release on.
 const ROLE_OF_OLDEST: &str = "system:controller:validatingadmissionpolicy-status-controller";
-pub(super) const API_SERVER: &str = "kube-apiserver";
-pub(super) const CONTROLLERS: &str = "kube-controller-manager";
-const COMPONENTS: [&str; 3] = [API_SERVER, CONTROLLERS, "kube-scheduler"];
-/// The name under which the arguments of k3s and RKE2 themselves are kept.
-pub(super) const SUPERVISOR: &str = "server";
+/// The flags of these components have the same keys as in k3s, whichever program has started them.
+pub(super) const API_SERVER: &str = "kube-apiserver-arg";
+pub(super) const CONTROLLERS: &str = "kube-controller-manager-arg";
+pub(super) const SCHEDULER: &str = "kube-scheduler-arg";
+/// Each component with its field in the ClusterConfiguration of kubeadm.
+const COMPONENTS: [(&str, &str); 3] =
+    [(API_SERVER, "apiServer"), (CONTROLLERS, "controllerManager"), (SCHEDULER, "scheduler")];
+
+/// The flags that one object or file shows.
+pub(super) struct Host {
+    /// The object or the file, as a finding names it.
+    pub(super) name: String,
+    /// Whether the flags are those of the control plane. A worker node writes its own annotations and static pods, so their
+    /// flags are only reported.
+    pub(super) is_server: bool,
+    pub(super) options: Options,
+}
 
 #[derive(Default)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(super) struct Survey {
     /// The answer to `/version`, or the tag of the image of kube-apiserver. Empty if it is unknown, like the other texts.
     pub(super) server_version: String,
@@ -28,8 +42,12 @@ pub(super) struct Survey {
     has_role_of_oldest: bool,
     /// `k3s`, `rke2` or `k0s`.
     pub(super) distribution: Option<&'static str>,
-    /// The values of each flag, by program and name.
-    pub(super) flags: BTreeMap<(&'static str, String), Vec<String>>,
+    /// If they differ, the last one counts.
+    pub(super) hosts: Vec<Host>,
+    /// Whether they include those with which an API server has run.
+    pub(super) shows_flags: bool,
+    /// The nodes of the control plane. Each source lists nodes before pods.
+    server_nodes: BTreeSet<String>,
     /// The issuer in the discovery document of tokens.
     pub(super) issuer: String,
     /// The ranges of each ServiceCIDR by its name.
@@ -47,8 +65,12 @@ pub(super) struct Survey {
     pub(super) node_ranges: Vec<String>,
     /// The authorities that pods trust, in PEM format.
     pub(super) authorities: String,
-    /// Whether the kubelets of kubeadm sign their own serving certificates.
-    pub(super) has_unsigned_kubelets: bool,
+    /// The KubeletConfiguration that kubeadm gives all nodes.
+    pub(super) kubelet: Value,
+    /// Whether a node of k3s says that its flannel encrypts. A file of `--flannel-conf` can ask for that too.
+    has_encrypting_flannel: bool,
+    /// Whether a server of k3s or RKE2 runs etcd.
+    pub(super) has_embedded_etcd: bool,
     pub(super) has_pod_groups: bool,
     pub(super) has_migrations: bool,
     /// The fixed and the other settings of a cluster that Kontiki has run before.
@@ -60,9 +82,9 @@ impl Survey {
     pub(super) fn note(&mut self, key: &Key, tree: &Value) {
         let owned = |path| strings_at(tree, path).into_iter().map(str::to_owned).collect();
         match (&*key.resource, &*key.namespace) {
-            ("pods", "kube-system") => self.note_pod(tree),
+            ("pods", "kube-system") => self.note_pod(&key.name, tree),
             ("configmaps", "kube-system") => self.note_config_map(&key.name, tree),
-            ("nodes", _) => self.note_node(tree),
+            ("nodes", _) => self.note_node(&key.name, tree),
             ("services", _) => self.note_service(key, tree),
             ("servicecidrs.networking.k8s.io", _) => {
                 self.service_ranges.insert(key.name.to_string(), owned("spec.cidrs"));
@@ -76,13 +98,56 @@ impl Survey {
         }
     }
 
-    /// The last value of a flag; empty if the program has none.
-    pub(super) fn flag(&self, program: &'static str, name: &str) -> &str {
-        self.values(program, name).last().map_or("", String::as_str)
+    /// Adds the flags of a server of k3s or RKE2, with the one that these programs pass to restrict their API.
+    pub(super) fn note_server(&mut self, name: String, mut options: Options) {
+        let has = |flag: &str| options.value(&format!("{API_SERVER}:{flag}")).is_some();
+        if !has("anonymous-auth") && !has("authentication-config") {
+            options.push(API_SERVER, "anonymous-auth=false");
+        }
+        self.shows_flags = true;
+        self.hosts.push(Host { name, is_server: true, options });
     }
 
-    pub(super) fn values(&self, program: &'static str, name: &str) -> &[String] {
-        self.flags.get(&(program, name.to_owned())).map_or(&[], Vec::as_slice)
+    pub(super) fn servers(&self) -> impl DoubleEndedIterator<Item = &Options> {
+        self.hosts.iter().filter(|host| host.is_server).map(|host| &host.options)
+    }
+
+    /// The value of a flag of k3s or RKE2; empty if no server has it.
+    pub(super) fn option(&self, key: &str) -> String {
+        self.servers().rev().find_map(|options| options.value(key)).unwrap_or_default()
+    }
+
+    /// The same for a flag of a component.
+    pub(super) fn flag(&self, component: &str, name: &str) -> String {
+        self.option(&format!("{component}:{name}"))
+    }
+
+    pub(super) fn is_of_rancher(&self) -> bool {
+        matches!(self.distribution, Some("k3s" | "rke2"))
+    }
+
+    /// Whether a pod network that ends with the source encrypts its packets.
+    pub(super) fn encrypts_pods(&self) -> bool {
+        let mut flags = self.servers().flat_map(k3s::flags);
+        self.has_encrypting_flannel
+            || self.own_cluster["pod-encryption"] == true
+            || flags.any(|flag| flag.setting() == ("pod-encryption", "true"))
+    }
+
+    /// Whether the servers of the source are known to be its load balancer.
+    pub(super) fn has_service_lb(&self) -> bool {
+        let is_default = self.distribution == Some("k3s") && self.servers().next().is_some();
+        let mut flags = self.servers().flat_map(k3s::flags);
+        (is_default || self.option("enable-servicelb") == "true")
+            && self.option("disable-cloud-controller") != "true"
+            && !flags.any(|flag| flag.setting() == ("disable", "servicelb"))
+    }
+
+    /// Whether they are known to run the controller of HelmCharts.
+    pub(super) fn has_helm_controller(&self) -> bool {
+        self.is_of_rancher()
+            && self.servers().next().is_some()
+            && self.option("disable-helm-controller") != "true"
     }
 
     /// The release of the source, if it can be imported.
@@ -114,14 +179,25 @@ impl Survey {
     }
 
     /// The static pods of kubeadm and RKE2. Other users can create pods with these labels, but not in this namespace.
-    fn note_pod(&mut self, pod: &Value) {
-        let Some(program) =
-            COMPONENTS.into_iter().find(|name| pod["metadata"]["labels"]["component"] == *name)
-        else {
-            return;
-        };
+    fn note_pod(&mut self, name: &str, pod: &Value) {
+        let label = format!("{}-arg", str_at(pod, "metadata.labels.component"));
+        let Some((program, _)) = COMPONENTS.into_iter().find(|(key, _)| *key == label) else { return };
         let container = &pod["spec"]["containers"][0];
-        self.note_flags(program, &[strings_at(container, "command"), strings_at(container, "args")].concat());
+        let mut words =
+            strings_at(container, "command").into_iter().chain(strings_at(container, "args")).peekable();
+        let mut options = Options::default();
+        while let Some(word) = words.next() {
+            match words.next_if(|next| word.starts_with('-') && !word.contains('=') && !next.starts_with('-'))
+            {
+                Some(value) => options.push(program, &format!("{word}={value}")),
+                None if word.starts_with('-') => options.push(program, word),
+                None => {}
+            }
+        }
+        let node = str_at(pod, "spec.nodeName");
+        let is_server = node.is_empty() || self.server_nodes.contains(node);
+        self.shows_flags |= is_server && program == API_SERVER;
+        self.hosts.push(Host { name: format!("pods/kube-system/{name}"), is_server, options });
         let image = str_at(container, "image").split('@').next().unwrap_or_default();
         let tag = image.rsplit(':').next().unwrap_or_default();
         if program == API_SERVER && minor(tag) > minor(&self.server_version) {
@@ -129,42 +205,77 @@ impl Survey {
         }
     }
 
-    fn note_node(&mut self, node: &Value) {
+    fn note_node(&mut self, name: &str, node: &Value) {
         self.node_ranges.extend(strings_at(node, "spec.podCIDRs").into_iter().map(str::to_owned));
         let version = str_at(node, "status.nodeInfo.kubeletVersion");
         self.kubelet_minor_max = self.kubelet_minor_max.max(minor(version).unwrap_or(0));
         let distribution =
             ["k3s", "rke2", "k0s"].into_iter().find(|name| version.contains(&format!("+{name}")));
         self.distribution = self.distribution.or(distribution);
-        if !node["metadata"]["labels"]["node-role.kubernetes.io/control-plane"].is_string() {
-            return;
-        }
-        if minor(version) > minor(&self.host_version) {
+        let (labels, annotations) = (&node["metadata"]["labels"], &node["metadata"]["annotations"]);
+        let is_server = labels["node-role.kubernetes.io/control-plane"].is_string();
+        self.server_nodes.extend(is_server.then(|| name.to_owned()));
+        if is_server && minor(version) > minor(&self.host_version) {
             version.clone_into(&mut self.host_version);
         }
-        let annotation = distribution
-            .and_then(|name| node["metadata"]["annotations"][format!("{name}.io/node-args")].as_str());
-        let words: Vec<String> =
-            annotation.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        self.note_flags(SUPERVISOR, &Vec::from_iter(words.iter().map(String::as_str)));
-        for program in COMPONENTS {
-            let passed = self.flags.remove(&(SUPERVISOR, format!("{program}-arg"))).unwrap_or_default();
-            let passed: Vec<String> =
-                passed.iter().map(|flag| format!("--{}", flag.trim_start_matches('-'))).collect();
-            self.note_flags(program, &Vec::from_iter(passed.iter().map(String::as_str)));
+        let Some(program) = distribution.filter(|program| *program != "k0s") else { return };
+        self.has_embedded_etcd |= labels["node-role.kubernetes.io/etcd"].is_string();
+        let annotation = |key: &str| annotations[format!("{program}.io/{key}")].as_str().unwrap_or_default();
+        let Ok(words) = serde_json::from_str::<Vec<String>>(annotation("node-args")) else { return };
+        let variables = serde_json::from_str(annotation("node-env")).unwrap_or_default();
+        let (name, options) = (format!("nodes/{name}"), Options::of_node(&words, &variables));
+        if !is_server {
+            return self.hosts.push(Host { name, is_server, options });
         }
+        let backend = annotations["flannel.alpha.coreos.com/backend-type"].as_str();
+        self.has_encrypting_flannel |= program == "k3s"
+            && matches!(backend, Some("wireguard" | "ipsec"))
+            && options.value("flannel-backend").is_none_or(|backend| backend != "none");
+        self.note_server(name, options);
     }
 
-    fn note_flags(&mut self, program: &'static str, words: &[&str]) {
-        for (at, word) in words.iter().enumerate() {
-            let Some(flag) = word.strip_prefix("--") else { continue };
-            let next = words.get(at + 1).copied().filter(|next| !next.starts_with("--"));
-            let (name, value) = flag.split_once('=').unwrap_or((flag, next.unwrap_or("true")));
-            let values = self.flags.entry((program, name.to_owned())).or_default();
-            if !values.iter().any(|known| known == value) {
-                values.push(value.to_owned());
+    /// The ClusterConfiguration has the names of the API server, and the flags of components whose pods the source lacks.
+    fn note_kubeadm(&mut self, cluster: &Value) {
+        let mut options = Options::default();
+        for (component, field) in COMPONENTS {
+            // A map before v1beta4.
+            let arguments = &cluster[field]["extraArgs"];
+            let listed = arguments.as_array().into_iter().flatten();
+            let listed = listed.map(|one| (str_at(one, "name"), str_at(one, "value")));
+            for (name, value) in listed.chain(entries_at(&cluster[field], "extraArgs")) {
+                options.push(component, &format!("{name}={value}"));
             }
         }
+        let endpoint = cluster["controlPlaneEndpoint"].as_str().unwrap_or_default();
+        let endpoint = match endpoint.rsplit_once(':') {
+            Some((host, _)) if endpoint.parse::<IpAddr>().is_err() => host.trim_matches(['[', ']']),
+            _ => endpoint,
+        };
+        for name in strings_at(&cluster["apiServer"], "certSANs").into_iter().chain([endpoint]) {
+            options.push("tls-san", name);
+        }
+        for (key, field) in [
+            ("cluster-cidr", "podSubnet"),
+            ("service-cidr", "serviceSubnet"),
+            ("cluster-domain", "dnsDomain"),
+        ] {
+            options.push(key, str_at(&cluster["networking"], field));
+        }
+        let name = "configmaps/kube-system/kubeadm-config".to_owned();
+        self.hosts.push(Host { name, is_server: true, options });
+    }
+
+    fn note_proxy(&mut self, proxy: &Value) {
+        self.proxy_range = str_at(proxy, "clusterCIDR").to_owned();
+        let mut options = Options::default();
+        for range in strings_at(proxy, "nodePortAddresses") {
+            options.push("kube-proxy-arg", &format!("nodeport-addresses={range}"));
+        }
+        self.hosts.push(Host {
+            name: "configmaps/kube-system/kube-proxy".to_owned(),
+            is_server: false,
+            options,
+        });
     }
 
     fn note_service(&mut self, key: &Key, service: &Value) {
@@ -189,11 +300,11 @@ impl Survey {
         };
         match name {
             "kube-root-ca.crt" => self.authorities = text("ca.crt").to_owned(),
-            "kube-proxy" => self.proxy_range = str_at(&yaml("config.conf"), "clusterCIDR").to_owned(),
+            "kube-proxy" => self.note_proxy(&yaml("config.conf")),
+            "kubeadm-config" => self.note_kubeadm(&yaml("ClusterConfiguration")),
             "kubelet-config" => {
-                let kubelet = yaml("kubelet");
-                self.has_unsigned_kubelets = kubelet["serverTLSBootstrap"] != true;
-                self.domain = kubelet["clusterDomain"].as_str().unwrap_or(&self.domain).to_owned();
+                self.kubelet = yaml("kubelet");
+                self.domain = self.kubelet["clusterDomain"].as_str().unwrap_or(&self.domain).to_owned();
             }
             "coredns" | "rke2-coredns-rke2-coredns" if self.domain.is_empty() => {
                 let zones = text("Corefile").lines().find_map(|line| line.trim().strip_prefix("kubernetes "));
