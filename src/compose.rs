@@ -13,6 +13,7 @@ mod dev;
 mod for_tests;
 mod health;
 mod host_shutdown;
+mod images;
 mod kubelet;
 mod leading;
 mod metrics;
@@ -27,6 +28,7 @@ pub mod separate;
 mod vip;
 mod vip_check;
 mod volumes;
+pub mod witness;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -45,6 +47,7 @@ use kontiki_cluster::flag_settings::FlagSettings;
 use kontiki_cluster::keys::sealing::KmsEndpoint;
 use kontiki_cluster::keys::signing::{Adoption, Signing};
 use kontiki_cluster::peers::{Peers, PeersConfig};
+use kontiki_cluster::witness::Supervision;
 use kontiki_cluster::{client, manifests, succession};
 use raft_store::Store;
 use runtime::panics::{restarting, retrying};
@@ -105,6 +108,8 @@ pub struct Extras {
     pub name: Option<String>,
     /// The addresses at which clients outside the cluster reach this server.
     pub external: Vec<std::net::IpAddr>,
+    /// The registries.yaml of a server without a node, with which it asks for shared images.
+    pub registries: Option<PathBuf>,
     /// The provider that is to hold the encryption keys; `None` keeps them as they are.
     pub holder: Option<KmsEndpoint>,
     /// The receiver of traces.
@@ -203,6 +208,7 @@ impl Server {
         tasks.spawn(
             prepared.reporter.run(client::local(&api, observer(), "kontiki-status", None), stop.clone()),
         );
+        images::spawn(&mut tasks, &prepared, &stop);
         for listener in std::mem::take(&mut prepared.config.listeners) {
             serve(&mut tasks, &api, listener)?;
         }
@@ -408,13 +414,19 @@ fn observer() -> UserInfo {
     UserInfo::authenticated(users::STATUS, &[groups::MASTERS])
 }
 
-/// Lets a member of a cluster take part in the rotations of keys. Returns the steps that it has to take.
+/// Lets a member of a cluster take part in the rotations of keys, also for the witnesses. Returns the steps that it has to take.
 fn spawn_keys(
     tasks: &mut tokio::task::JoinSet<()>,
     prepared: &mut Prepared,
     stop: &CancellationToken,
 ) -> tokio::sync::mpsc::Receiver<Adoption> {
     let (adoptions, steps) = tokio::sync::mpsc::channel(1);
+    if let Some(peers) = &prepared.peers {
+        let client = client::local(&prepared.api, administrator(), "kontiki", None);
+        let supervision = Supervision::new(peers, prepared.store.clone(), client);
+        let supervising = retrying("witnesses", move || supervision.clone().run());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(supervising).map(drop));
+    }
     if let Some((keys, requests)) = prepared.keys.take() {
         let signing = Signing {
             pki: keys.dir.join("pki"),

@@ -49,5 +49,6 @@ pub use state::config::{
     Advertised, Authorized, ComponentMetrics, Config, Host, OWN_PAGES, OwnPageResponse, OwnPages, Tls,
 };
 pub use state::context::Fence;
+pub use state::images::{ImageEndpoints, ImageRequest};
 pub use state::local::Local;
 pub use state::switches::{AdmissionPlugins, Notice, PluginError, Standalone, Switches};

@@ -3,6 +3,9 @@
 //! tonic's client is generic over the messages of every method, and the compiler would build the whole stack for each of
 //! them. Here it is built once, for bytes; only encoding and decoding depend on the message.
 
+mod headers;
+pub(crate) mod server;
+
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -69,6 +72,19 @@ pub async fn server_streaming(
     let mut client = client(channel).await?;
     let path = PathAndQuery::from_static(method);
     client.server_streaming(Request::new(request), path, RawCodec).await.map(tonic::Response::into_inner)
+}
+
+/// Calls a method that takes and returns streams of encoded messages.
+pub async fn streaming(
+    channel: Channel,
+    method: &'static str,
+    request: Request<tokio_stream::wrappers::ReceiverStream<Vec<u8>>>,
+) -> Result<Streaming<Bytes>, Status> {
+    let mut client = client(channel).await?;
+    client
+        .streaming(request, PathAndQuery::from_static(method), RawCodec)
+        .await
+        .map(tonic::Response::into_inner)
 }
 
 /// Decodes a response.

@@ -1,20 +1,27 @@
 //! Decides whether an image must be pulled, and pulls it.
 //!
 //! [`keyring`] and [`providers`] supply credentials, [`registries`] selects mirrors, [`access`] decides which pods may use an
-//! image that is already on the node, and [`archives`] imports images from files.
+//! image that is already on the node, and [`archives`] imports images from files. [`cluster`] gets pushed and shared images
+//! from [`peers`], and [`keeping`] keeps the pushed ones for them.
 //!
 //! Upstream: `pkg/kubelet/images`.
 
 mod access;
 mod archives;
+mod cluster;
+mod content;
 mod hosts;
+mod keeping;
 mod keyring;
 mod names;
+mod peers;
 mod providers;
 mod reference;
 mod registries;
 mod sources;
+mod unpack;
 
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,12 +31,18 @@ use k8s_openapi::api::core::v1::Pod;
 use proto::cri::{AuthConfig, Image};
 use tokio::sync::OnceCell;
 
+pub use content::{Chunks, ContentError};
+pub use reference::shown;
+pub use registries::Tls as RegistryTls;
+pub use registries::endpoints::{ImageName, ManifestSource, PullLogin};
 pub use sources::{HOSTS_DIR, ImageFiles, ImageSources, PROVIDERS_DIR};
 
 use self::access::{Access, Ledger};
 use self::archives::Archives;
+use self::cluster::Origin;
 use self::keyring::{Credential, Keyring, Login};
 use self::names::Names;
+use self::peers::Peers;
 use self::registries::Attempt;
 use crate::events::{Recorder, Severity};
 use crate::locks::KeyedLocks;
@@ -71,6 +84,8 @@ pub struct ImageSettings<'a> {
     pub runtime_endpoint: &'a str,
     /// How users bring an image to this node if it cannot be pulled.
     pub advice: Option<&'a str>,
+    /// A client of the servers, and the name and the architecture of this node, if images can come from other nodes.
+    pub cluster: Option<(&'a kube::Client, &'a str, &'a str)>,
 }
 
 /// Checks and pulls images.
@@ -86,6 +101,7 @@ pub struct Images {
     advice: Option<String>,
     sources: Arc<ImageSources>,
     pub archives: Archives,
+    pub peers: Option<Arc<Peers>>,
     names: Names,
     /// The repositories at aliases of mirrors that are being pulled.
     aliases: Arc<KeyedLocks>,
@@ -99,6 +115,7 @@ struct Request<'a> {
     wanted: RequiredImage<'a>,
     /// The name with a tag.
     full: String,
+    origin: Origin,
     /// The pod's credentials for the image. Read when they are needed, at most once.
     credentials: OnceCell<Vec<Credential>>,
     /// The same for the logins from credential providers.
@@ -113,9 +130,13 @@ impl Images {
         state: State,
         (objects, recorder): (Objects, Recorder),
     ) -> Self {
-        let ImageSettings { sources, runtime_endpoint: endpoint, advice } = settings;
+        let ImageSettings { sources, runtime_endpoint: endpoint, advice, cluster } = settings;
         let socket = PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
+        let peers = |(client, node, architecture): (&kube::Client, &str, &str)| {
+            Arc::new(Peers::new(client.clone(), (node, architecture), (Arc::clone(&runtime), &socket)))
+        };
         Images {
+            peers: cluster.map(peers),
             ledger: Ledger::new(state.clone(), runtime.as_ref()).await,
             runtime,
             objects,
@@ -142,6 +163,13 @@ impl Images {
             }
         }
         self.archives.import(self.runtime.as_ref()).await;
+    }
+
+    /// Gives up the pushed images that this node no longer has to keep.
+    pub async fn release_pushed(&self) {
+        if let Some(peers) = &self.peers {
+            peers.release_images().await;
+        }
     }
 
     /// Says why mirrors and TLS settings have no effect, if they have none. The administrator may correct that at any time.
@@ -175,7 +203,17 @@ impl Images {
             self.record(wanted, Severity::Warning, "InspectFailed", &message);
             return absent("InvalidImageName", message, None, None);
         };
-        let present = match self.runtime.image(full.clone()).await {
+        let (credentials, provided) = (OnceCell::new(), OnceCell::new());
+        let mut request =
+            Request { images: self, wanted, full, origin: Origin::Registry, credentials, provided };
+        request.origin = match Box::pin(request.find_origin(now)).await {
+            ControlFlow::Continue(origin) => origin,
+            ControlFlow::Break(availability) => return availability,
+        };
+        if matches!(request.origin, Origin::Pushed(_)) {
+            return request.pull(None, known, now).await;
+        }
+        let present = match self.runtime.image(request.full.clone()).await {
             Ok(present) => present,
             Err(error) => {
                 let message = format!("Failed to inspect image {image:?}: {error}");
@@ -183,8 +221,6 @@ impl Images {
                 return absent("ImageInspectError", message, None, None);
             }
         };
-        let request =
-            Request { images: self, wanted, full, credentials: OnceCell::new(), provided: OnceCell::new() };
         match policy(wanted.policy, &request.full) {
             "Always" => request.pull(present, known, now).await,
             policy => {
@@ -195,11 +231,8 @@ impl Images {
                 };
                 match usable {
                     Some(present) => {
-                        let message = format!(
-                            "Container image {image:?} already present on machine and can be accessed by the pod"
-                        );
-                        self.record(wanted, Severity::Normal, "Pulled", &message);
-                        ImageAvailability::Present(Box::new(present))
+                        request.announce(&present);
+                        request.already_present(present)
                     }
                     None if policy == "Never" => {
                         let hint = self.hint(false, policy);
@@ -241,11 +274,24 @@ impl Images {
 }
 
 impl Request<'_> {
+    fn already_present(&self, image: Image) -> ImageAvailability {
+        let name = self.wanted.image;
+        let message =
+            format!("Container image {name:?} already present on machine and can be accessed by the pod");
+        self.record(Severity::Normal, "Pulled", &message);
+        ImageAvailability::Present(Box::new(image))
+    }
+
     /// Whether the pod may use an image of the node without asking the registry.
     async fn has_access(&self, image: &Image) -> bool {
         let ledger = &self.images.ledger;
         if self.images.archives.outcome().is_some_and(|outcome| outcome.ids.contains(&image.id)) {
             return true;
+        }
+        // A pod can also name an image by its id.
+        let names = || image.repo_tags.iter().chain(&image.repo_digests);
+        if names().next().is_some() && names().all(|name| reference::is_pushed(name)) {
+            return false;
         }
         match ledger.access(image, &self.full) {
             Access::Everyone => true,
@@ -295,7 +341,10 @@ impl Request<'_> {
             Some(present) => self.has_access(present).await,
             None => false,
         };
-        let failure = failure + &self.images.hint(is_usable, policy(self.wanted.policy, &self.full));
+        let failure = match self.origin {
+            Origin::Pushed(_) => failure,
+            _ => failure + &self.images.hint(is_usable, policy(self.wanted.policy, &self.full)),
+        };
         let message = format!("Failed to pull image {image:?}: {failure}");
         self.record(Severity::Warning, "Failed", &message);
         // The pull took time, and the back-off starts at its end.
@@ -310,9 +359,16 @@ impl Request<'_> {
     /// Pulls the image and records who may use it.
     async fn pull_now(&self) -> Result<Image, String> {
         let (runtime, ledger) = (self.images.runtime.as_ref(), &self.images.ledger);
+        if let (Origin::Pushed(offer), Some(peers)) = (&self.origin, &self.images.peers) {
+            return Box::pin(self.pull_pushed(peers, offer)).await;
+        }
         let begun = ledger.begin(&self.full).await;
         let begun = begun.map_err(|error| format!("the pull cannot be recorded: {error}"))?;
-        let result = match self.pull_with_any().await {
+        let pulled = match (&self.origin, &self.images.peers) {
+            (Origin::Shared, Some(peers)) => Box::pin(self.pull_shared(peers)).await,
+            _ => self.pull_with_any().await,
+        };
+        let result = match pulled {
             Ok((reference, credential)) => match runtime.image(reference).await {
                 Ok(Some(pulled)) => Ok((pulled, credential)),
                 Ok(None) => Err("the runtime does not report the image after the pull".to_owned()),

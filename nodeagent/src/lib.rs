@@ -58,9 +58,12 @@ mod uninstall;
 mod usage;
 mod volumes;
 
-pub use images::{HOSTS_DIR, ImageFiles, ImageSources, PROVIDERS_DIR};
+pub use images::{
+    HOSTS_DIR, ImageFiles, ImageName, ImageSources, ManifestSource, PROVIDERS_DIR, PullLogin, RegistryTls,
+};
 pub use metrics::Metrics;
 pub use options::{Capacity, HostCheck, MAX_PODS, NetworkGate, Options, PodRules, Reserved, ServerTls};
+pub use proto::cri::AuthConfig as RegistryLogin;
 pub use settings::{Kubelet, SettingsError};
 pub use uninstall::{UninstallError, uninstall};
 
@@ -119,7 +122,10 @@ pub async fn run_with(
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
     let of_plugins = registration::discovery::DIRECTORIES.map(|name| options.pods_dir.join(name));
-    for path in [options.pods_dir.join("pods"), options.logs_dir.clone()].into_iter().chain(of_plugins) {
+    let own = ["pods", hardware::pod_resources::DIRECTORY].map(|name| options.pods_dir.join(name));
+    // An administrator may have opened the logs to a collector that does not run as root.
+    let logs = Some(options.logs_dir.clone()).filter(|path| !path.exists() || !options.state_dir().exists());
+    for path in own.into_iter().chain(logs).chain(of_plugins) {
         tree::private_directory(&path).map_err(|source| RunError::Directory { path, source })?;
     }
     // Plugins in containers without privileges create their sockets there.
@@ -143,7 +149,7 @@ pub async fn run_with(
     // After a panic, the workers of this agent must end before those of the next one begin.
     let _ending = stop.clone().drop_guard();
     let shared = tokio::select! {
-        shared = shared(::runtime::Client::new(client), runtime, options, pod_rules, &stop) => Arc::new(shared),
+        shared = shared(client, runtime, options, pod_rules, &stop) => Arc::new(shared),
         () = stop.cancelled() => return Ok(()),
         () = host_stopping.cancelled() => return Ok(()),
     };
@@ -211,32 +217,40 @@ async fn work(shared: &Arc<Shared>, pods: &Pods, server: Option<server::Server>,
         )),
         retrying("usage", || shared.options.metrics.clone().run_cpu_sampler(stop.clone())),
         retrying("eviction", || Box::pin(pressure::evict::run(shared, pods))),
+        retrying("pushed-images", || Box::pin(shared.images.release_pushed())),
         retrying("cpu-sets", || hardware::cpusets::run(shared)),
         shared.devices.listen(&device_plugins),
+        retrying("pod-resources", || Box::pin(hardware::pod_resources::serve(shared, pods))),
         retrying("check", || Box::pin(check::socket::serve(shared, pods, &checking))),
     );
 }
 
 /// Waits for the runtime and collects what all workers share.
 async fn shared(
-    client: ::runtime::Client,
+    transport: kube::Client,
     runtime: Arc<dyn Runtime>,
     options: Options,
     pod_rules: PodRules,
     shutdown: &CancellationToken,
 ) -> Shared {
     let runtime_name = runtime_name(runtime.as_ref()).await;
+    let client = ::runtime::Client::new(transport.clone());
     let objects = Objects::new(client.clone(), shutdown.clone());
     let recorder = Recorder::new(client, options.node_name.clone());
     let state = State::open(&options.state_dir()).await;
+    let facts = HostFacts::read(&options);
     let settings = ImageSettings {
+        cluster: options.has_cluster_images.then_some((
+            &transport,
+            options.node_name.as_str(),
+            facts.architecture.as_str(),
+        )),
         sources: &options.images,
         runtime_endpoint: &options.runtime_endpoint,
         advice: options.image_advice.as_deref(),
     };
     let images =
         Images::new(settings, Arc::clone(&runtime), state.clone(), (objects.clone(), recorder.clone())).await;
-    let facts = HostFacts::read(&options);
     let driver = runtime.cgroup_driver().await.unwrap_or_else(|error| {
         tracing::warn!(%error, "the runtime does not say how it creates cgroups, assuming the driver cgroupfs");
         Driver::Cgroupfs

@@ -70,6 +70,8 @@ pub struct Options {
     pub image_advice: Option<String>,
     /// Mirrors, logins and archives of images.
     pub images: ImageSources,
+    /// Whether the servers may offer images that other nodes have. Upstream's API server does not.
+    pub has_cluster_images: bool,
     /// Additional labels for the Node object.
     pub node_labels: Vec<(String, String)>,
     /// Taints that the Node object gets when it is registered for the first time.
@@ -199,6 +201,7 @@ impl Options {
             version: k8s::version::GIT_VERSION.into(),
             image_advice: None,
             images: ImageSources::default(),
+            has_cluster_images: false,
             node_labels: Vec::new(),
             node_taints: Vec::new(),
             max_pods: MAX_PODS,

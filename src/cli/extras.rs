@@ -77,6 +77,7 @@ impl ExtraFlags {
         Extras {
             name: None,
             external: Vec::new(),
+            registries: None,
             holder: self.kms_endpoint.clone(),
             collector: self.tracing_endpoint.clone(),
             is_without_page: self.no_ui,

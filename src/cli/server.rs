@@ -148,6 +148,7 @@ impl Server {
             extras: Extras {
                 name,
                 external: self.worker.addresses.addressing().external,
+                registries: self.worker.images.files().registries,
                 ..self.extras.options()
             },
             scheduler: self.scheduler_config.clone(),
@@ -266,6 +267,6 @@ pub(super) fn listen(address: IpAddr, port: u16, flag: Option<&str>) -> Result<T
 }
 
 /// The port that the listener is bound to, which differs from the requested one if that was 0.
-fn bound_port(listener: &TcpListener) -> Result<u16, Failure> {
+pub(super) fn bound_port(listener: &TcpListener) -> Result<u16, Failure> {
     Ok(listener.local_addr().step("cannot read the port of a listening socket")?.port())
 }

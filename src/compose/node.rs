@@ -208,7 +208,7 @@ pub(super) fn spawn(
     let verdict = host::spawn(tasks, &clients, (&node, cluster), &mut options, stop);
     host::spawn_report(tasks, &clients, (&node, metrics), stop);
     options.pod_mtu = netproxy::routes::mtu(node.address).ok();
-    options.images = prepare_pulls(&node, cluster)?;
+    (options.images, options.has_cluster_images) = (prepare_pulls(&node, cluster)?, !clients.is_separate);
     // If all nodes renewed their leases at the same instant, a large cluster would have bursts.
     if clients.is_of_server {
         options.until_renewal = |every| apiserver::until_renewal(jiff::Timestamp::now(), every);

@@ -2,7 +2,7 @@
 
 use api_objects::copies::OPERATION;
 use api_objects::tree::str_at;
-use api_objects::{rehearsal, volume_backups};
+use api_objects::{images, rehearsal, volume_backups};
 use json_tree::Value;
 use mvcc::Key;
 
@@ -25,8 +25,14 @@ pub fn is_of_servers(key: &Key) -> bool {
             CONFIG_MAPS => {
                 key.name.strip_prefix("kontiki-").is_some_and(|name| MAPS.contains(&name))
                     || is_operation(key)
+                    // The nodes no longer have the blobs that an earlier version names.
+                    || key.name.starts_with(images::PUSHED)
             }
-            SECRETS => key.name.starts_with(INVITATION) || &*key.name == "kontiki-server-token",
+            SECRETS => {
+                key.name.starts_with(INVITATION)
+                    || key.name.starts_with(images::SHARED)
+                    || &*key.name == "kontiki-server-token"
+            }
             _ => false,
         }
 }

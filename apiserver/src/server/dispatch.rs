@@ -39,6 +39,10 @@ pub(super) async fn dispatch(
         let serving = connect::aggregated::serve(context, &service, forwarded(context, parts, body)).boxed();
         return Ok(serving.await);
     }
+    if endpoints::images::endpoint(context).is_some() {
+        let body = body.take().unwrap_or_default();
+        return endpoints::images::serve(context, body, &mut record.node_stream).boxed().await;
+    }
     if endpoints::name(context).is_some() {
         return endpoints::serve(context, body.get_or_insert_default()).boxed().await;
     }

@@ -33,6 +33,7 @@ use crate::handlers::admission::{Policies, Webhooks};
 use crate::handlers::connect::node_stream::{self, NodeStream, NodeStreamError};
 use crate::resources::clock;
 use crate::state::config::{Config, Tls};
+use crate::state::images::ImageEndpoints;
 use crate::state::local::Local;
 use crate::state::{ClientAuthorities, State};
 use access::UserInfo;
@@ -171,6 +172,23 @@ impl ApiServer {
         protocol: &'a str,
     ) -> BoxFuture<'a, Result<NodeStream, NodeStreamError>> {
         Box::pin(node_stream::open(&self.inner, node, path, protocol))
+    }
+
+    /// Sends a request to a node's agent, directly or through the tunnel of the node. The caller limits the time for the response.
+    ///
+    /// # Errors
+    /// The agent cannot be reached within 20 seconds, or has the certificate of another node.
+    pub fn node_request<'a>(
+        &'a self,
+        node: &'a str,
+        request: http::Request<Body>,
+    ) -> BoxFuture<'a, Result<http::Response<Body>, NodeStreamError>> {
+        Box::pin(node_stream::send(&self.inner, node, request))
+    }
+
+    /// Passes the requests for images to `endpoints`. Only the first call has an effect.
+    pub fn serve_images(&self, endpoints: std::sync::Weak<dyn ImageEndpoints>) {
+        self.inner.images.endpoints.get_or_init(|| endpoints);
     }
 
     /// Ends watches. [`ApiServer::serve`] returns when the requests in progress are answered.

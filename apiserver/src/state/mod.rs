@@ -6,12 +6,14 @@
 //! - [`reviewers`] defines the admission plugins that wait for a response, which the state holds.
 //! - [`switches`] are the parts of the configuration that only a server for tests changes.
 //! - [`saved`] holds the states to which a server for tests can return.
+//! - [`images`] is the interface to the code that distributes images.
 //! - [`local`] is a client that sends requests to the server in memory.
 //!
 //! Modules whose types are part of [`State`] do not import it. They get the values that they need as arguments.
 
 pub(crate) mod config;
 pub(crate) mod context;
+pub(crate) mod images;
 pub(crate) mod local;
 pub(crate) mod record;
 pub(crate) mod reviewers;
@@ -121,6 +123,7 @@ pub(crate) struct State {
     pub(crate) scans: Scans,
     /// The streams to each node, by party.
     pub(crate) node_streams: NodeStreams,
+    pub(crate) images: images::Images,
     /// `None` unless the server is for tests.
     pub(crate) saved: Option<SavedStates>,
     pub(crate) stopping: CancellationToken,
@@ -148,6 +151,7 @@ impl State {
             sessions: Sessions::new(config.signer.clone()),
             scans: Scans::new(config.memory_bytes),
             node_streams: NodeStreams::default(),
+            images: images::Images::default(),
             codec,
             forms: forms::none_yet(),
             frames: frames::none_yet(),

@@ -1,5 +1,5 @@
-//! Gives an image that was pulled from the alias of a mirror the name that the pod uses. CRI has no call for this, so the
-//! agent uses containerd's service for images.
+//! Gives a name to an image that was pulled from the alias of a mirror, or that has come from other nodes. CRI has no call for
+//! this, so the agent uses containerd's service for images.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -83,6 +83,16 @@ impl Names {
         self.remove(alias.to_owned()).await
     }
 
+    /// Makes a name mean the manifest or index of an encoded descriptor.
+    pub async fn point(&self, name: &str, target: Vec<u8>) -> Result<(), RuntimeError> {
+        self.set(ImageRecord { name: name.to_owned(), labels: HashMap::new(), target }).await
+    }
+
+    /// Gives an image another name.
+    pub async fn copy(&self, from: &str, to: &str) -> Result<(), RuntimeError> {
+        self.point(to, self.get(from).await?.target).await
+    }
+
     /// Removes the aliases that an interrupted agent has left.
     pub async fn remove_aliases(&self, runtime: &dyn Runtime) -> Result<(), RuntimeError> {
         for image in runtime.images().await? {
@@ -127,7 +137,7 @@ impl Names {
         }
     }
 
-    async fn remove(&self, name: String) -> Result<(), RuntimeError> {
+    pub async fn remove(&self, name: String) -> Result<(), RuntimeError> {
         match self.call("/containerd.services.images.v1.Images/Delete", ByName { name }).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
@@ -163,5 +173,9 @@ pub async fn reported(
 }
 
 pub fn aliases(image: &Image) -> impl Iterator<Item = &String> {
-    image.repo_tags.iter().chain(&image.repo_digests).filter(|name| is_alias(name))
+    image
+        .repo_tags
+        .iter()
+        .chain(&image.repo_digests)
+        .filter(|name| is_alias(name) && !reference::is_pushed(name))
 }

@@ -2,6 +2,9 @@
 //!
 //! Upstream: `pkg/util/parsers`.
 
+/// The host in the runtime's names of pushed images. As with the alias of a mirror, a pod cannot name it.
+const PUSHED: &str = "pushed.kontiki.invalid/";
+
 /// Adds `:latest` to a name with neither tag nor digest. Returns `None` for an invalid name.
 pub fn with_tag(image: &str) -> Option<String> {
     let rest = image.rsplit('/').next().unwrap_or(image);
@@ -43,6 +46,24 @@ pub fn listed(full: &str) -> String {
     format!("{repository}:{tag}")
 }
 
+/// Returns the runtime's name for a pushed image. Two namespaces can have different images of one name.
+pub fn pushed(namespace: &str, full: &str) -> String {
+    let listed = listed(full);
+    let (registry, rest) = listed.split_once('/').expect("a repository begins with its registry");
+    format!("{PUSHED}{namespace}/{}/{rest}", registry.replace(':', "__"))
+}
+
+pub fn is_pushed(name: &str) -> bool {
+    name.starts_with(PUSHED)
+}
+
+/// Turns a name of the runtime into the one that users know.
+pub fn shown(name: &str) -> String {
+    let parts = name.strip_prefix(PUSHED).and_then(|rest| rest.split_once('/')?.1.split_once('/'));
+    parts
+        .map_or_else(|| name.to_owned(), |(registry, rest)| format!("{}/{rest}", registry.replace("__", ":")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,6 +98,7 @@ mod tests {
         for (image, expected, name) in cases {
             assert_eq!(repository(image), expected, "{image}");
             assert_eq!(listed(image), name, "{image}");
+            assert_eq!([shown(&pushed("shop", image)), shown(name)], [name; 2], "{image}");
         }
     }
 }

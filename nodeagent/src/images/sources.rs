@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use super::hosts;
 use super::providers::Providers;
 use super::registries::Registries;
+use super::registries::endpoints::{ImageName, ManifestSource};
 use crate::settings::SettingsError;
 
 /// The folder from which containerd usually reads the files `HOST/hosts.toml`.
@@ -36,6 +37,13 @@ pub struct ImageSources {
 impl std::fmt::Debug for ImageSources {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.files.fmt(f)
+    }
+}
+
+impl ImageSources {
+    /// The mirrors of an image, and then its registry.
+    pub fn manifest_sources(&self, name: &ImageName) -> Vec<ManifestSource> {
+        self.registries.as_ref().unwrap_or(&Registries::default()).manifest_sources(name)
     }
 }
 

@@ -12,6 +12,7 @@ use super::conditions::{self, ConditionInputs};
 use super::memory::Memory;
 use super::phase::{self, PhaseInputs};
 use super::reset;
+use crate::images;
 use crate::model::failure::PodFailure;
 use crate::model::observed::{Container, Observed, State};
 use crate::model::resources;
@@ -324,9 +325,9 @@ fn observed_status(
         image: if latest.image.is_empty() {
             container.image.clone().unwrap_or_default()
         } else {
-            latest.image.clone()
+            images::shown(&latest.image)
         },
-        image_id: latest.image_ref.clone(),
+        image_id: images::shown(&latest.image_ref),
         restart_count: restart_count(latest, &id, old),
         container_id: Some(id),
         state: Some(if lost { end(137, UNKNOWN, DISAPPEARED) } else { state_of(view, latest) }),

@@ -17,7 +17,7 @@ use super::access::{self, Access};
 use super::extract::Agent;
 use super::identity::Identity;
 use super::reply::{self, Refusal};
-use super::{configz, exec, files, logs, orders, portforward, stats};
+use super::{blobs, configz, exec, files, logs, orders, portforward, stats};
 use crate::Metrics;
 
 /// All paths, with upstream's names. A pod's uid in a path is accepted and ignored.
@@ -46,6 +46,7 @@ pub fn router(agent: Agent) -> Router {
         .route("/portForward/{namespace}/{pod}/{uid}", any(portforward::port_forward))
         .route("/kontiki/server", post(moved_server))
         .route(volume_data::orders::PATH, post(orders::take))
+        .route(&format!("{}/{{endpoint}}", api_objects::images::AGENT_PATH), any(blobs::serve))
         .fallback((StatusCode::NOT_FOUND, "404 page not found\n"))
         // Also in front of the fallback, so that unknown paths reveal nothing.
         .layer(middleware::from_fn_with_state(access, authorize))

@@ -55,8 +55,7 @@ impl Bench {
         options.logs_dir = folder.path().join("pods");
         options.cgroup_root = String::new();
         std::fs::create_dir_all(options.pods_dir.join("plugins_registry")).expect("a directory");
-        let (client, rules) =
-            (::runtime::Client::new(api.client()), PodRules { default: |_| (), validate: |_| Ok(()) });
+        let (client, rules) = (api.client(), PodRules { default: |_| (), validate: |_| Ok(()) });
         let runtime = Arc::new(Fake::with_images(&["box:1"]));
         let shared = crate::shared(client, runtime.clone(), options, rules, &CancellationToken::new()).await;
         Bench { api, shared: Arc::new(shared), runtime, folder }

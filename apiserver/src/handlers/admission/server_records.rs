@@ -8,7 +8,7 @@ use super::Review;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::signing::SERVERS;
 use access::rbac::Attributes;
-use api_objects::{copies, volume_backups};
+use api_objects::{copies, images, volume_backups};
 use kinds::tree;
 use schema::Tree;
 
@@ -59,9 +59,12 @@ fn is_record(resource: (&str, &str), object: &Tree) -> bool {
                 || !object["metadata"]["labels"][MANIFEST_LABEL].is_null()
                 || is_of_manifest(name)
                 || name.starts_with(copies::OPERATION)
+                || name.starts_with(images::PUSHED)
         }
         ("", "secrets") => {
-            ["kontiki-server-token", volume_backups::SECRET].contains(&name) || name.starts_with(INVITATION)
+            ["kontiki-server-token", volume_backups::SECRET].contains(&name)
+                || name.starts_with(INVITATION)
+                || name.starts_with(images::SHARED)
         }
         ("coordination.k8s.io", "leases") => {
             name.starts_with("kontiki-token-") || name.starts_with(INVITATION)

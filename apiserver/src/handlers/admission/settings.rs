@@ -3,7 +3,7 @@
 use super::{Operation, Review};
 use crate::resources::settings::{NAME, OF_ACCESS, Settings, Tokens, receivers};
 use crate::resources::status::{ApiError, ApiResult};
-use api_objects::{copies, volume_backups};
+use api_objects::{copies, images, volume_backups};
 use kinds::{field, tree};
 use mvcc::Feature;
 use schema::Tree;
@@ -57,6 +57,12 @@ fn conflicts(review: &Review<'_>, object: &Tree, wanted: &Settings) -> ApiResult
         let is_set =
             |name: &&str| object["data"][*name].as_str().is_some_and(|value| !value.trim().is_empty());
         let given = [receivers::NOTIFY, receivers::HEARTBEAT].into_iter().filter(is_set);
+        given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
+    }
+    if lacks(Feature::Images) {
+        let given = [images::SHARING.0, images::SIZE.0]
+            .into_iter()
+            .filter(|name| object["data"].get(*name).is_some());
         given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
     if lacks(Feature::AccessSettings) {

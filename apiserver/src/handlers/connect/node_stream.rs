@@ -1,4 +1,4 @@
-//! Opens streams to node agents for the program that embeds the server. No request of a user leads here.
+//! Opens streams and sends requests to node agents for the program that embeds the server. No user chooses their paths.
 //!
 //! A node can report the address of another one, so the agent's certificate must also have the name of the node. The
 //! agent knows the server by its certificate and by a header that no proxy passes on.
@@ -60,13 +60,7 @@ pub(crate) async fn open(
     protocol: &str,
 ) -> Result<NodeStream, NodeStreamError> {
     let unreachable = |reason: String| NodeStreamError::Unreachable { node: node.to_owned(), reason };
-    let object = {
-        let (catalog, view) = (server.catalog(), server.store.view());
-        Objects { codec: &server.codec, catalog: &catalog, view: &view }.core("nodes", "", node)
-    };
-    let object = object.ok_or_else(|| NodeStreamError::Unknown { node: node.to_owned() })?;
-    let location = location::of_node(server, &object, path.to_owned())
-        .map_err(|error| unreachable(error.to_string()))?;
+    let location = locate(server, node, path)?;
     let opening = async {
         let answer = ask(server, &location, node, protocol).await.map_err(|why| unreachable(why.0))?;
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -78,6 +72,33 @@ pub(crate) async fn open(
     };
     let opened = tokio::time::timeout(OPENING_MAX, opening).await;
     opened.unwrap_or_else(|_| Err(unreachable(format!("no response within {OPENING_MAX:?}"))))
+}
+
+pub(crate) async fn send(
+    server: &State,
+    node: &str,
+    mut request: Request<Body>,
+) -> Result<Response<Body>, NodeStreamError> {
+    let location = locate(server, node, request.uri().path())?;
+    let sending = async {
+        request.headers_mut().insert(HOST, location.authority().try_into()?);
+        request.headers_mut().insert(RELAY, node.try_into()?);
+        let dialing = tokio::time::timeout(OPENING_MAX, server.agents.dial_node(&location, node));
+        let mut sender =
+            dialing.await.map_err(|_| Unreachable(format!("no response within {OPENING_MAX:?}")))??;
+        Ok(sender.send_request(request).await?.map(Body::new))
+    };
+    sending
+        .await
+        .map_err(|Unreachable(reason)| NodeStreamError::Unreachable { node: node.to_owned(), reason })
+}
+
+fn locate(server: &State, node: &str, path: &str) -> Result<Location, NodeStreamError> {
+    let (catalog, view) = (server.catalog(), server.store.view());
+    let object = Objects { codec: &server.codec, catalog: &catalog, view: &view }.core("nodes", "", node);
+    let object = object.ok_or_else(|| NodeStreamError::Unknown { node: node.to_owned() })?;
+    location::of_node(server, &object, path.to_owned())
+        .map_err(|error| NodeStreamError::Unreachable { node: node.to_owned(), reason: error.to_string() })
 }
 
 async fn ask(

@@ -2,6 +2,7 @@
 //! docs/reference/endpoints.md describes them. Their requests pass through the whole chain, unlike those for the pages
 //! that accept the join token.
 
+pub(crate) mod images;
 mod namespaces;
 mod search;
 mod states;
@@ -45,7 +46,7 @@ pub(crate) fn name(context: &Context) -> Option<&str> {
 
 /// Whether every authenticated user may call the endpoint, because it checks the permissions for each object.
 pub(crate) fn checks_for_itself(context: &Context) -> bool {
-    name(context).is_some_and(|name| OF_OBJECTS.contains(&name))
+    name(context).is_some_and(|name| OF_OBJECTS.contains(&name) || images::endpoint(context).is_some())
         && !context.user.in_group(access::groups::UNAUTHENTICATED)
 }
 

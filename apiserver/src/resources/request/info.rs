@@ -24,6 +24,8 @@ pub struct RequestInfo {
     pub watch_prefix: bool,
     /// Whether the request asks for the stream of reports about the store.
     pub is_report_stream: bool,
+    /// Whether the request is about an image, and waits for a node or a registry.
+    pub is_image_transfer: bool,
 }
 
 /// Subresources of a Namespace, which follow its name directly.
@@ -46,6 +48,8 @@ pub fn parse(method: &str, path: &str, query: &Query) -> RequestInfo {
         other => {
             info.verb = method.to_ascii_lowercase();
             info.is_report_stream = other == ["kontiki", "v1", "store"] && query.flag("watch");
+            info.is_image_transfer =
+                matches!(other, ["kontiki", "v1", "images", "begin" | "blob" | "commit" | "resolve"]);
             return info;
         }
     };
@@ -159,6 +163,7 @@ impl RequestInfo {
         matches!(self.verb.as_str(), "watch" | "proxy")
             || matches!(self.subresource.as_str(), "attach" | "exec" | "proxy" | "log" | "portforward")
             || self.is_report_stream
+            || self.is_image_transfer
     }
 }
 

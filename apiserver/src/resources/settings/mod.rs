@@ -12,7 +12,7 @@ pub(crate) use tokens::Tokens;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api_objects::{copies, directories, volume_backups};
+use api_objects::{copies, directories, images, volume_backups};
 use jiff::{Span, SpanRelativeTo};
 use kinds::core::pod::admission::TolerationSeconds;
 use kinds::quota::Requirement;
@@ -24,7 +24,7 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 28] = [
+pub const DEFAULTS: [(&str, &str); 30] = [
     ("acme", ""),
     ("api-audiences", ""),
     ("bind-node-names", "false"),
@@ -45,10 +45,12 @@ pub const DEFAULTS: [(&str, &str); 28] = [
     ("memory-limit", "8Gi"),
     (receivers::NOTIFY, ""),
     ("pod-security", ""),
+    images::SIZE,
     ("required-quotas", ""),
     ("service-account-issuer", ""),
     ("service-account-jwks-uri", ""),
     ("service-node-port-range", "30000-32767"),
+    images::SHARING,
     copies::SETTING,
     ("tolerate-not-ready", "300"),
     ("tolerate-unreachable", "300"),
@@ -185,8 +187,8 @@ impl Settings {
             "ingress-proxy-protocol" | "ingress-trusted-proxies" => check_ranges(value)?,
             "ingress-shared-hosts" if matches!(value, "warn" | "refuse") => {}
             "ingress-shared-hosts" => return Err("must be warn or refuse".to_owned()),
-            // The leader reads it.
-            "ingress-external-names" | "k3s-classes" => {
+            // The leader or the endpoints for images read them.
+            "ingress-external-names" | "k3s-classes" | "share-images" => {
                 value.parse::<bool>().map_err(|_| "must be true or false")?;
             }
             "memory-limit" => {
@@ -197,6 +199,7 @@ impl Settings {
             }
             receivers::NOTIFY | receivers::HEARTBEAT => drop(receivers::Receiver::parse(name, value)?),
             "pod-security" => self.pod_security = PodSecurity::parse(value)?,
+            "pushed-images-size" => drop(images::size(value).ok_or("must be a size such as 20Gi")?),
             "required-quotas" => self.required_quotas = required_quotas::parse(value)?,
             "service-account-issuer" => self.tokens.set_issuers(value)?,
             "service-account-jwks-uri" => self.tokens.set_jwks_uri(value)?,

@@ -30,7 +30,7 @@ const OF_HOSTS: [&str; 7] = [
 
 /// How the names of the servers' own ConfigMaps and Secrets in kube-system continue after `kontiki-`. One that ends with a
 /// hyphen is a prefix.
-const OF_SERVERS: [&str; 12] = [
+const OF_SERVERS: [&str; 14] = [
     "acme-",
     "backup",
     "cluster",
@@ -38,8 +38,10 @@ const OF_SERVERS: [&str; 12] = [
     "encryption-removal",
     "invitation-",
     "notified",
+    "pushed-image-",
     "server-token",
     "servers",
+    "shared-image-",
     "signing-keys",
     "volume-backups",
     "volume-operation-",

@@ -175,6 +175,8 @@ catalog! {
         VolumeOperationStuck: Info,
         ClaimPending: Info,
         ClaimLost: Warning,
+        ImageLost: Warning,
+        ImageHasOneCopy: Warning,
         PodUnschedulable: Info,
         PodGated: Info,
         PodWithoutScheduler: Info,

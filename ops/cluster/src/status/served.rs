@@ -9,6 +9,7 @@ mod definitions;
 mod dns;
 mod extensions;
 mod gateways;
+mod images;
 mod ingresses;
 mod nodes;
 mod outcome;
@@ -56,7 +57,7 @@ type Checked = Result<Outcome, Gap>;
 
 const NODES: &str = "nodes";
 const RUNNING_PODS: &str = "running-pods";
-const CHECKS: [(&str, Check); 15] = [
+const CHECKS: [(&str, Check); 16] = [
     (NODES, |sources| nodes::check(sources).boxed()),
     ("leases", |sources| nodes::check_leases(sources).boxed()),
     ("pending-pods", |sources| pods::check_pending(sources).boxed()),
@@ -64,6 +65,7 @@ const CHECKS: [(&str, Check); 15] = [
     ("workloads", |sources| workloads::check(sources).boxed()),
     ("volumes", |sources| volumes::check(sources).boxed()),
     ("claims", |sources| claims::check(sources).boxed()),
+    ("images", |sources| images::check(sources).boxed()),
     ("services", |sources| services::check(sources).boxed()),
     ("ingresses", |sources| ingresses::check(sources).boxed()),
     ("gateways", |sources| gateways::check(sources).boxed()),

@@ -47,6 +47,8 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
         (MAPS, "kontiki-servers", json!({})),
         (MAPS, "kontiki-signing-keys", json!({})),
         (MAPS, "kontiki-volume-operation-a", json!({})),
+        (MAPS, "kontiki-pushed-image-a", json!({})),
+        (SECRETS, "kontiki-shared-image-a", json!({})),
         (SECRETS, "kontiki-volume-backups", json!({})),
         (SECRETS, "kontiki-server-token", json!({})),
         (SECRETS, "kontiki-invitation-a", json!({})),

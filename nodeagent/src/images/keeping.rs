@@ -1,0 +1,264 @@
+//! Keeps the blobs of pushed images for the cluster, and gives blobs to the servers.
+//!
+//! Each image has a lease of containerd, which neither the removal of images nor containerd's garbage collection ends. An uploaded
+//! blob has a lease of its own until an image needs it. That lease also records which namespace has sent it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use api_objects::images::manifest::Manifest;
+use api_objects::images::{BLOBS_MAX, Blob, LABEL};
+use jiff::{SignedDuration, Timestamp};
+use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
+
+use super::content::messages::Lease;
+use super::content::{self, CONTENT, Chunks, ContentError, ContentStore, EXPIRY};
+use crate::runtime::{Runtime, RuntimeError};
+
+/// The labels of the lease of an upload: the namespace that has sent it, its digest and its size.
+const UPLOADER: &str = "kontiki.local/uploader";
+const DIGEST: &str = "kontiki.local/digest";
+const SIZE: &str = "kontiki.local/size";
+/// With this label, a lease does not keep the unpacked files of its image.
+const FLAT: &str = "containerd.io/gc.flat";
+/// How long an interrupted push can be continued.
+const UPLOAD_KEPT: SignedDuration = SignedDuration::from_hours(6);
+/// Number of uploads of a namespace that belong to no image.
+const UPLOADS_MAX: usize = 4 * BLOBS_MAX;
+/// The space that a blob must leave on the disk.
+const FREE_BYTES_MIN: u64 = 1 << 30;
+/// How long an image stays that the servers do not list for this node. They list it only after the copy is complete.
+const UNLISTED_MAX: Duration = Duration::from_secs(14 * 60);
+
+/// The blobs that this node keeps for the cluster.
+#[derive(Clone)]
+pub struct Keeper {
+    store: ContentStore,
+    runtime: Arc<dyn Runtime>,
+    /// Since when each image is not listed.
+    unlisted: Arc<Mutex<BTreeMap<String, Instant>>>,
+    /// Each copy that is being received has a clone.
+    receiving: Arc<()>,
+}
+
+impl Keeper {
+    pub fn new(store: ContentStore, runtime: Arc<dyn Runtime>) -> Self {
+        Self { store, runtime, unlisted: Arc::default(), receiving: Arc::default() }
+    }
+
+    /// The blobs that a namespace has uploaded, and that belong to no image yet.
+    pub async fn uploads(&self, uploader: &str) -> Result<Vec<Blob>, ContentError> {
+        let mut present = Vec::new();
+        for (_, blob) in self.upload_leases(uploader).await? {
+            if self.store.info(&blob.digest).await?.is_some() {
+                present.push(blob);
+            }
+        }
+        Ok(present)
+    }
+
+    /// Stores a blob of a user. The uploads of the namespace may have `bytes_max` together.
+    pub async fn upload(
+        &self,
+        (uploader, bytes_max): (&str, u64),
+        blob: &Blob,
+        chunks: Chunks,
+    ) -> Result<(), ContentError> {
+        let check_limits = || async {
+            let mut others = self.upload_leases(uploader).await?;
+            others.retain(|(_, other)| other.digest != blob.digest);
+            let bytes = others.iter().fold(blob.size, |sum, (_, other)| sum.saturating_add(other.size));
+            if bytes > bytes_max || others.len() >= UPLOADS_MAX {
+                return Err(ContentError::NoRoom(format!(
+                    "the unfinished pushes of the namespace would have more than {bytes_max} bytes or {UPLOADS_MAX} \
+                     blobs; they expire after {UPLOAD_KEPT:#}"
+                )));
+            }
+            Ok(())
+        };
+        check_limits().await?;
+        self.check_room(blob.size).await?;
+        let _written = self.store.write(blob, chunks).await?;
+        // Other uploads may have ended meanwhile.
+        check_limits().await?;
+        let hash = content::digest(Sha256::new_with_prefix(format!("{uploader} {}", blob.digest)));
+        let id = format!("kontiki-upload-{}", &hash[hash.len() - 48..]);
+        let labels = [
+            (UPLOADER, uploader.to_owned()),
+            (DIGEST, blob.digest.clone()),
+            (SIZE, blob.size.to_string()),
+            (FLAT, "true".to_owned()),
+            (EXPIRY, (Timestamp::now() + UPLOAD_KEPT).to_string()),
+        ];
+        // The time of a lease cannot be changed.
+        self.store.delete_lease(&id).await?;
+        self.store.create_lease(&id, labels.map(|(key, value)| (key.to_owned(), value)).into()).await?;
+        Ok(self.store.hold(&id, CONTENT, &blob.digest).await?)
+    }
+
+    /// Forgets the uploads that have become parts of an image.
+    pub async fn end_uploads(&self, uploader: &str, blobs: &[Blob]) -> Result<(), ContentError> {
+        for (id, blob) in self.upload_leases(uploader).await? {
+            if blobs.contains(&blob) {
+                self.store.delete_lease(&id).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the blobs of an image, and returns the digests of those that the node lacks. Writes nothing if it keeps them already.
+    pub async fn keep(&self, image: &str, blobs: &[Blob]) -> Result<Vec<String>, ContentError> {
+        self.unlisted().remove(image);
+        let id = format!("kontiki-{}", image.trim_start_matches("sha256:"));
+        let held = self.store.held(&id).await?;
+        if held.is_none() {
+            let labels = [(LABEL.to_owned(), image.to_owned()), (FLAT.to_owned(), "true".to_owned())];
+            self.store.create_lease(&id, labels.into()).await?;
+        }
+        let (held, mut missing) = (BTreeSet::from_iter(held.unwrap_or_default()), Vec::new());
+        for Blob { digest, .. } in blobs {
+            if !held.contains(digest) {
+                self.store.hold(&id, CONTENT, digest).await?;
+            }
+            if self.store.info(digest).await?.is_none() {
+                missing.push(digest.clone());
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Stores a blob that [`Keeper::keep`] has returned.
+    pub async fn receive(&self, blob: &Blob, chunks: Chunks) -> Result<(), ContentError> {
+        let _receiving = Arc::clone(&self.receiving);
+        self.check_room(blob.size).await?;
+        self.store.write(blob, chunks).await.map(drop)
+    }
+
+    /// Returns the size and the bytes of a blob. If an image is named, the blob has to be a part of it.
+    pub async fn read(&self, digest: &str, image: Option<&str>) -> Result<(u64, Chunks), ContentError> {
+        match image {
+            Some(image) if !self.is_part(digest, image).await? => {
+                Err(ContentError::Missing(digest.to_owned()))
+            }
+            _ => self.store.read(digest).await,
+        }
+    }
+
+    /// Fails unless the disk of the images has room for this number of bytes.
+    pub async fn check_room(&self, bytes: u64) -> Result<(), ContentError> {
+        let folder =
+            self.runtime.image_disk().await?.and_then(|disk| disk.fs_id).unwrap_or_default().mountpoint;
+        match crate::usage::disk::file_system(folder.as_ref()) {
+            Some(disk) if disk.available < bytes.saturating_add(FREE_BYTES_MIN) => {
+                Err(ContentError::NoRoom(format!(
+                    "the disk of its images has {} MiB free, and needs {} MiB and a reserve of {} MiB",
+                    disk.available >> 20,
+                    bytes >> 20,
+                    FREE_BYTES_MIN >> 20
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The digests of the images that this node keeps. Also ends expired uploads, which containerd collects only when it is busy.
+    pub async fn images(&self) -> Result<Vec<String>, RuntimeError> {
+        for lease in self.store.leases(UPLOADER).await?.into_iter().filter(is_expired) {
+            self.store.delete_lease(&lease.id).await?;
+        }
+        Ok(self
+            .store
+            .leases(LABEL)
+            .await?
+            .into_iter()
+            .filter_map(|mut lease| lease.labels.remove(LABEL))
+            .collect())
+    }
+
+    /// Gives up those of `kept` that have not been `listed` for some time.
+    pub async fn release(&self, kept: &[String], listed: &[String]) -> Result<(), RuntimeError> {
+        if Arc::strong_count(&self.receiving) > 1 {
+            self.unlisted().clear();
+        }
+        let overdue = overdue(&mut self.unlisted(), (kept, listed), Instant::now());
+        for image in overdue {
+            // A push may have asked for it again meanwhile.
+            if self.unlisted().remove(&image).is_some() {
+                self.store.delete_lease(&format!("kontiki-{}", image.trim_start_matches("sha256:"))).await?;
+                tracing::info!(image, "no longer keeping a pushed image");
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_part(&self, digest: &str, image: &str) -> Result<bool, ContentError> {
+        let names = |manifest: &Manifest| {
+            manifest.config.iter().chain(&manifest.parts).any(|part| part.digest == digest)
+        };
+        let Ok(root) = Manifest::parse(&self.store.read_small(image).await?) else { return Ok(false) };
+        if digest == image || names(&root) {
+            return Ok(true);
+        }
+        for child in root.parts.iter().filter(|_| root.config.is_none()) {
+            // The node has only the manifest of its platform.
+            let bytes = self.store.read_small(&child.digest).await.unwrap_or_default();
+            if Manifest::parse(&bytes).is_ok_and(|manifest| names(&manifest)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The ids of the leases with their blobs.
+    async fn upload_leases(&self, uploader: &str) -> Result<Vec<(String, Blob)>, ContentError> {
+        let own = |lease: Lease| {
+            let label = |key: &str| lease.labels.get(key);
+            let blob = Blob { digest: label(DIGEST)?.clone(), size: label(SIZE)?.parse().ok()? };
+            (label(UPLOADER)? == uploader && !is_expired(&lease)).then(|| (lease.id.clone(), blob))
+        };
+        Ok(self.store.leases(UPLOADER).await?.into_iter().filter_map(own).collect())
+    }
+
+    fn unlisted(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
+        self.unlisted.lock().expect("no panic while held")
+    }
+}
+
+fn is_expired(lease: &Lease) -> bool {
+    let expiry = lease.labels.get(EXPIRY).and_then(|time| time.parse::<Timestamp>().ok());
+    expiry.is_some_and(|expiry| expiry < Timestamp::now())
+}
+
+/// Notes since when each image is unlisted, and returns those that have been so for too long.
+fn overdue(
+    unlisted: &mut BTreeMap<String, Instant>,
+    (kept, listed): (&[String], &[String]),
+    now: Instant,
+) -> Vec<String> {
+    let listed = BTreeSet::from_iter(listed);
+    let since = |image: &String| (image.clone(), unlisted.get(image).copied().unwrap_or(now));
+    *unlisted = kept.iter().filter(|image| !listed.contains(image)).map(since).collect();
+    let overdue = unlisted.iter().filter(|(_, since)| now.duration_since(**since) >= UNLISTED_MAX);
+    overdue.map(|(image, _)| image.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_is_released_only_after_it_was_unlisted_without_a_break() {
+        let (began, mut unlisted) = (Instant::now(), BTreeMap::new());
+        let words = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
+        let mut at = |minutes: u64, kept: &str, listed: &str| {
+            let now = began + Duration::from_secs(minutes * 60);
+            overdue(&mut unlisted, (&words(kept), &words(listed)), now).join(" ")
+        };
+        assert_eq!(at(0, "a b c", "a"), "");
+        assert_eq!(at(5, "a b c", "a b"), "");
+        assert_eq!(at(15, "a b c d", "a"), "c");
+        assert_eq!(at(30, "a b d", "a d"), "b");
+    }
+}

@@ -1,0 +1,50 @@
+//! Finds the pushed images that fewer than two Ready nodes keep.
+
+use std::collections::BTreeSet;
+
+use api_objects::images::{COPIES, Image, LABEL, Record};
+use json_tree::Value;
+
+use super::outcome::{GRACE, Outcome, named, word};
+use super::sources::{CONFIG_MAPS, Gap, Sources, condition, has_lasted};
+use crate::status::catalog::Name;
+use crate::status::finding::Finding;
+
+pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
+    let client = runtime::Client::new(sources.client.clone());
+    let maps = client.list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)]).await;
+    let maps = maps.map_err(|error| Gap::of("the pushed images", &error))?.items;
+    if maps.is_empty() {
+        return Ok(Outcome::default());
+    }
+    let nodes = sources.nodes().await?;
+    let ready = nodes.iter().filter(|node| condition(&node.status, "Ready")["status"] == "True");
+    let ready = BTreeSet::from_iter(ready.map(|node| node.metadata.name.as_str()));
+    let finding = |Record { image, .. }| {
+        let Image { namespace, name, nodes: keepers, pushed, .. } = &image;
+        let (place, flag) = match namespace.as_str() {
+            "" => ("for all namespaces".to_owned(), "--all-namespaces".to_owned()),
+            _ => (format!("of the namespace {namespace}"), format!("-n {}", word(namespace))),
+        };
+        let subject = format!("image/{}/{name}", if namespace.is_empty() { "*" } else { namespace });
+        match Vec::from_iter(keepers.iter().filter(|node| ready.contains(node.as_str())))[..] {
+            [] => {
+                let last = named(keepers.iter().cloned())
+                    .map(|nodes| format!("; it was on {nodes}"))
+                    .unwrap_or_default();
+                let what = format!("no Ready node has the pushed image {name} {place}{last}");
+                let fix =
+                    format!("start one of its nodes, or push it again: kontiki image push {flag} IMAGE");
+                Some(Finding::new(Name::ImageLost, subject, what, fix))
+            }
+            [only] if nodes.len() >= COPIES && has_lasted(Some(*pushed), GRACE, sources.now()) => {
+                let what = format!("only the node {only} has the pushed image {name} {place}");
+                let fix =
+                    "the leader copies it to another Ready node that has room; its log says why that fails";
+                Some(Finding::new(Name::ImageHasOneCopy, subject, what, fix))
+            }
+            _ => None,
+        }
+    };
+    Ok(Outcome::of(maps.iter().filter_map(Record::of).filter_map(finding)))
+}

@@ -1,0 +1,248 @@
+//! What a registry has last told the servers about the names in one repository, and which nodes have these images.
+//!
+//! Only an answer of the registry changes what a name means and who may use it. The record is a Secret in kube-system, because it
+//! has hashes of passwords.
+
+use std::collections::BTreeMap;
+
+use api_objects::images::{Offer, SHARED};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::StatusCode;
+use json_tree::json;
+use nodeagent::PullLogin;
+use raft_store::Revision;
+use runtime::Resource;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, SYSTEM, State, hash};
+use crate::refusal::{Refusal, encoded};
+use crate::registry::Answer;
+
+const STORED_AS: &str = "secrets";
+const SECRETS: Resource = Resource::namespaced("", "v1", STORED_AS, "Secret");
+/// Number of repositories, of the names in each, of the credentials for each name, and of the nodes for each image. The oldest
+/// ones make room. A record has 20 KB at most.
+const REPOSITORIES_MAX: usize = 1000;
+const NAMES_MAX: usize = 16;
+const CREDENTIALS_MAX: usize = 8;
+const NODES_MAX: usize = 8;
+/// Number of attempts to write a record that others change.
+const WRITES_MAX: usize = 4;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Answers {
+    repository: String,
+    /// The latest change comes first.
+    names: Vec<Name>,
+    /// The nodes that have said that they have a digest, the latest first.
+    nodes: BTreeMap<String, Vec<String>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Name {
+    /// `:TAG` or `@DIGEST`.
+    version: String,
+    digest: String,
+    /// Whether the registry has answered without a pull secret.
+    is_public: bool,
+    /// The accepted credentials, each as the uid of its Secret and its hash.
+    credentials: Vec<(String, String)>,
+}
+
+impl Answers {
+    /// Also returns the revision of the record, if there is one.
+    pub(crate) fn read(state: &State, repository: &str) -> (Self, Option<Revision>) {
+        let entry = state.view.find(STORED_AS, SYSTEM, &key(repository));
+        let secret = entry.and_then(|entry| state.decode(entry)).unwrap_or_default();
+        let bytes = secret["data"]["record"].as_str().and_then(|text| STANDARD.decode(text).ok());
+        let answers: Self = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        (Self { repository: repository.to_owned(), ..answers }, entry.map(|entry| entry.revision))
+    }
+
+    /// Applies a change to the record, and returns the result also if it cannot be written.
+    pub(crate) async fn change(cluster: &Cluster, repository: &str, change: impl Fn(&mut Self)) -> Self {
+        let mut attempts = 1..WRITES_MAX;
+        loop {
+            let state = cluster.recent().await;
+            let (old, revision) = Self::read(&state, repository);
+            let mut new = old.clone();
+            change(&mut new);
+            if new == old {
+                return new;
+            }
+            match new.write(cluster, &state, revision).await {
+                Ok(()) => return new,
+                Err(refusal) if refusal.status == StatusCode::CONFLICT && attempts.next().is_some() => {}
+                Err(error) => {
+                    tracing::warn!(repository, %error, "failed to record a shared image");
+                    return new;
+                }
+            }
+        }
+    }
+
+    /// The image of a name, if a pod with these logins may use it.
+    pub(crate) fn offer(&self, version: &str, logins: &[PullLogin]) -> Option<Offer> {
+        self.names.iter().filter(|name| name.has(version)).find_map(|name| {
+            let is_accepted = |login: &&PullLogin| name.credentials.iter().any(|known| is_same(known, login));
+            let credential =
+                if name.is_public { None } else { Some(logins.iter().find(is_accepted)?.hash.clone()) };
+            let nodes = self.nodes.get(&name.digest).cloned().unwrap_or_default();
+            Some(Offer { digest: name.digest.clone(), nodes, credential, blobs: None })
+        })
+    }
+
+    /// Notes the answer to a request with these logins.
+    pub(crate) fn learn(&mut self, version: &str, logins: &[PullLogin], answer: &Answer) {
+        match answer {
+            Answer::Away => {}
+            Answer::Refused => {
+                for name in self.names.iter_mut().filter(|name| name.has(version)) {
+                    name.is_public = false;
+                    name.credentials.retain(|known| !logins.iter().any(|login| is_same(known, login)));
+                }
+            }
+            Answer::Found { digest, login } => {
+                let old = self.names.iter().find(|name| name.version == version && name.digest == *digest);
+                // A credential counts only for the image for which it was accepted.
+                let mut credentials = old.map(|old| old.credentials.clone()).unwrap_or_default();
+                let login = login.map(|index| &logins[index]);
+                if let Some(login) =
+                    login.filter(|login| credentials.iter().all(|(_, hash)| *hash != login.hash))
+                {
+                    credentials.retain(|known| !is_same(known, login));
+                    credentials.insert(0, (login.secret.clone(), login.hash.clone()));
+                    credentials.truncate(CREDENTIALS_MAX);
+                }
+                let new = Name {
+                    version: version.to_owned(),
+                    digest: digest.clone(),
+                    is_public: login.is_none(),
+                    credentials,
+                };
+                if old != Some(&new) {
+                    self.names.retain(|name| name.version != version);
+                    self.names.insert(0, new);
+                    self.names.truncate(NAMES_MAX);
+                    self.nodes.retain(|digest, _| self.names.iter().any(|name| name.digest == *digest));
+                }
+            }
+        }
+    }
+
+    /// Notes that a node has an image. That changes only whom the others ask.
+    pub(crate) fn announce(&mut self, digest: &str, node: &str) {
+        if self.names.iter().any(|name| name.digest == digest) {
+            let nodes = self.nodes.entry(digest.to_owned()).or_default();
+            if !nodes.iter().any(|known| known == node) {
+                nodes.insert(0, node.to_owned());
+                nodes.truncate(NODES_MAX);
+            }
+        }
+    }
+
+    async fn write(
+        &self,
+        cluster: &Cluster,
+        state: &State,
+        revision: Option<Revision>,
+    ) -> Result<(), Refusal> {
+        if revision.is_none() && state.with_prefix(STORED_AS, SHARED).count() >= REPOSITORIES_MAX {
+            let oldest = state
+                .with_prefix(STORED_AS, SHARED)
+                .min_by_key(|entry| entry.revision)
+                .expect("counted above");
+            cluster.delete(&SECRETS, &oldest.object.key.name, oldest.revision).await?;
+        }
+        let secret = json!({
+            "metadata": {"name": key(&self.repository)},
+            "type": "kontiki.local/shared-image",
+            "data": {"record": STANDARD.encode(encoded(self))},
+        });
+        cluster.write(&SECRETS, secret, revision).await
+    }
+}
+
+impl Name {
+    /// A digest also means the image of a tag.
+    fn has(&self, version: &str) -> bool {
+        self.version == version || version.strip_prefix('@') == Some(&self.digest)
+    }
+}
+
+/// As on a node, a credential stays accepted when its Secret gets a new password.
+fn is_same((secret, hash): &(String, String), login: &PullLogin) -> bool {
+    *hash == login.hash || *secret == login.secret
+}
+
+fn key(repository: &str) -> String {
+    format!("{SHARED}{}", hash(repository))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A login is the letter of its Secret and the digit of its password.
+    fn logins(text: &str) -> Vec<PullLogin> {
+        let login = |word: &str| PullLogin {
+            login: Default::default(),
+            secret: word[..1].into(),
+            hash: word[1..].into(),
+        };
+        text.split_whitespace().map(login).collect()
+    }
+
+    fn found(digest: &str, login: Option<usize>) -> Answer {
+        Answer::Found { digest: digest.to_owned(), login }
+    }
+
+    fn digest(answers: &Answers, version: &str, with: &str) -> Option<String> {
+        answers.offer(version, &logins(with)).map(|offer| offer.digest)
+    }
+
+    #[test]
+    fn a_private_image_needs_a_credential_that_the_registry_has_accepted_for_it() {
+        let mut answers = Answers::default();
+        answers.learn(":1", &logins("a0 b1"), &found("x", Some(1)));
+        answers.learn(":1", &logins("c2"), &Answer::Away);
+        for (with, is_offered) in
+            [("", false), ("a0", false), ("c2", false), ("b1", true), ("c1", true), ("b2", true)]
+        {
+            assert_eq!(digest(&answers, ":1", with).is_some(), is_offered, "{with}");
+            assert_eq!(digest(&answers, "@x", with).is_some(), is_offered, "{with}");
+        }
+        answers.learn(":1", &logins("c2"), &found("y", Some(0)));
+        assert_eq!([digest(&answers, ":1", "b1"), digest(&answers, ":1", "c2")], [None, Some("y".into())]);
+        answers.learn(":1", &logins("c2"), &Answer::Refused);
+        assert_eq!(digest(&answers, ":1", "c2"), None);
+    }
+
+    #[test]
+    fn an_image_stops_being_public_when_the_registry_says_so() {
+        for answer in [Answer::Refused, found("x", Some(0))] {
+            let mut answers = Answers::default();
+            answers.learn(":1", &[], &found("x", None));
+            assert_eq!(digest(&answers, ":1", ""), Some("x".into()));
+            answers.learn(":1", &logins("a0"), &answer);
+            assert_eq!(digest(&answers, ":1", ""), None);
+        }
+    }
+
+    #[test]
+    fn a_node_changes_only_whom_the_others_ask() {
+        let mut answers = Answers::default();
+        answers.learn(":1", &[], &found("x", None));
+        answers.announce("x", "honest");
+        (0..2 * NODES_MAX).for_each(|_| answers.announce("x", "liar"));
+        answers.announce("y", "liar");
+        let offer = answers.offer(":1", &[]).unwrap();
+        assert_eq!((offer.digest.as_str(), offer.nodes.join(" ").as_str()), ("x", "liar honest"));
+        assert_eq!(answers.offer("@y", &[]), None);
+        (0..NAMES_MAX).for_each(|number| answers.learn(&format!(":v{number}"), &[], &found("z", None)));
+        assert_eq!((answers.names.len(), answers.nodes.len()), (NAMES_MAX, 0));
+    }
+}

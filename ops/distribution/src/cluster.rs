@@ -1,0 +1,175 @@
+//! The server that distributes images, and the objects that it reads from its store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use access::seal::Keyring;
+use api_objects::images::{SHARING, SIZE};
+use api_objects::tree::{list_at, str_at};
+use apiserver::{ApiServer, SETTINGS_NAME};
+use json_tree::Value;
+use raft_store::{Entry, Revision, Store, View};
+use runtime::{Client, Resource};
+use sha2::{Digest as _, Sha256};
+
+use crate::refusal::Refusal;
+
+/// The namespace of the records.
+pub(crate) const SYSTEM: &str = "kube-system";
+/// How long a node waits for a quorum before it gets an answer from the data of one server.
+const QUORUM_WAIT: Duration = Duration::from_secs(1);
+
+/// One server with its store and its API.
+pub struct Cluster {
+    /// The store.
+    pub store: Store,
+    /// Decrypts the objects in the store.
+    pub keyring: Arc<Keyring>,
+    /// Reaches the node agents.
+    pub api: ApiServer,
+    /// A client with the permissions of the administrator.
+    pub client: Client,
+}
+
+/// All objects at one revision.
+#[derive(Clone)]
+pub(crate) struct State {
+    pub(crate) view: View,
+    keyring: Arc<Keyring>,
+}
+
+impl Cluster {
+    /// The objects as this server has them now.
+    pub(crate) fn state(&self) -> State {
+        State { view: self.store.view(), keyring: self.keyring.clone() }
+    }
+
+    /// The objects with every write that was acknowledged before the call.
+    pub(crate) async fn current(&self) -> Result<State, Refusal> {
+        let view = self.store.linearizable().await.map_err(|error| {
+            Refusal::unavailable(format!(
+                "cannot read the current state of the cluster: {error}; see `kontiki status`"
+            ))
+        })?;
+        Ok(State { view, keyring: self.keyring.clone() })
+    }
+
+    /// The current objects, or without a quorum those that this server has. Containers restart during an outage, too.
+    pub(crate) async fn recent(&self) -> State {
+        let current = tokio::time::timeout(QUORUM_WAIT, self.current()).await;
+        current.ok().and_then(Result::ok).unwrap_or_else(|| self.state())
+    }
+
+    /// Creates an object of kube-system, or replaces the one that has this revision.
+    pub(crate) async fn write(
+        &self,
+        resource: &Resource,
+        mut object: Value,
+        revision: Option<Revision>,
+    ) -> Result<(), Refusal> {
+        object["apiVersion"] = "v1".into();
+        object["kind"] = resource.kind.to_string().into();
+        let Some(revision) = revision else {
+            return Ok(self.client.submit(resource, (SYSTEM, "", ""), &object).await?);
+        };
+        object["metadata"]["resourceVersion"] = revision.0.to_string().into();
+        self.client.update(resource, (SYSTEM, str_at(&object, "metadata.name"), ""), &object).await?;
+        Ok(())
+    }
+
+    /// Deletes the object of kube-system that has this revision.
+    pub(crate) async fn delete(
+        &self,
+        resource: &Resource,
+        name: &str,
+        revision: Revision,
+    ) -> Result<(), Refusal> {
+        let mut options = runtime::DeleteOptions::default();
+        options.preconditions.get_or_insert_default().resource_version = Some(revision.0.to_string());
+        match self.client.delete(resource, SYSTEM, name, &options).await {
+            Err(error) if !runtime::failure::is_not_found(&error) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl State {
+    pub(crate) fn object(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
+        self.decode(self.view.find(resource, namespace, name)?)
+    }
+
+    pub(crate) fn decode(&self, entry: &Entry) -> Option<Value> {
+        kontiki_backup::request::open(&entry.object, Some(&*self.keyring))
+    }
+
+    /// The objects of kube-system whose names begin with a text. No others are visited.
+    pub(crate) fn with_prefix<'a>(
+        &'a self,
+        resource: &str,
+        prefix: &str,
+    ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
+        let (entries, prefix) =
+            (self.view.list(resource, Some(SYSTEM), Some((SYSTEM, prefix))), prefix.to_owned());
+        entries.take_while(move |entry| entry.object.key.name.starts_with(&prefix))
+    }
+
+    /// Whether nodes share the images of registries.
+    pub(crate) fn is_sharing(&self) -> bool {
+        self.setting(SHARING).trim() == "true"
+    }
+
+    /// The size that the pushed images of a namespace may have.
+    pub(crate) fn bytes_max(&self) -> u64 {
+        api_objects::images::size(&self.setting(SIZE)).unwrap_or_default()
+    }
+
+    pub(crate) fn is_ready(&self, node: &str) -> bool {
+        self.object("nodes", "", node).is_some_and(|node| has_condition(&node, "Ready"))
+    }
+
+    /// Those of the nodes that are Ready.
+    pub(crate) fn ready(&self, nodes: &[String]) -> Vec<String> {
+        nodes.iter().filter(|node| self.is_ready(node)).cloned().collect()
+    }
+
+    /// The first nodes that may take the images of a namespace. Their order stays when other nodes come and go, so the images of a
+    /// namespace share their layers. A cordoned node is about to leave, and comes last.
+    pub(crate) fn candidates(&self, namespace: &str, count: usize) -> Vec<String> {
+        let mut entries = Vec::from_iter(self.view.list("nodes", None, None));
+        entries.sort_by_cached_key(|entry| hash(&format!("{namespace} {}", entry.object.key.name)));
+        let (mut schedulable, mut cordoned) = (Vec::new(), Vec::new());
+        for node in entries.into_iter().filter_map(|entry| self.decode(entry)) {
+            if has_condition(&node, "Ready")
+                && !has_condition(&node, "DiskPressure")
+                && str_at(&node, "status.nodeInfo.containerRuntimeVersion").starts_with("containerd:")
+                && node["metadata"]["labels"][api_objects::simulated::LABEL].is_null()
+            {
+                let list =
+                    if node["spec"]["unschedulable"] == true { &mut cordoned } else { &mut schedulable };
+                list.push(str_at(&node, "metadata.name").to_owned());
+            }
+            if schedulable.len() == count {
+                break;
+            }
+        }
+        schedulable.into_iter().chain(cordoned).take(count).collect()
+    }
+
+    fn setting(&self, (name, default): (&str, &str)) -> String {
+        let settings = self.object("configmaps", SYSTEM, SETTINGS_NAME).unwrap_or_default();
+        settings["data"][name].as_str().unwrap_or(default).to_owned()
+    }
+}
+
+/// 128 bits of SHA-256, as a part of a name.
+pub(crate) fn hash(text: &str) -> String {
+    let mut hash = format!("{:x}", Sha256::digest(text));
+    hash.truncate(32);
+    hash
+}
+
+fn has_condition(node: &Value, kind: &str) -> bool {
+    list_at(node, "status.conditions")
+        .iter()
+        .any(|condition| condition["type"] == kind && condition["status"] == "True")
+}

@@ -1,0 +1,172 @@
+//! Checks who sends a request below `/kontiki/v1/images`, and passes it to its handler.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use access::rbac::Attributes;
+use api_objects::images::{Begin, Blob, GROUP, is_digest};
+use apiserver::{ImageEndpoints, ImageRequest};
+use axum::body::Body;
+use futures::future::BoxFuture;
+use http::{Response, StatusCode};
+use json_tree::json;
+use nodeagent::ImageName;
+
+use crate::cluster::Cluster;
+use crate::pull::{self, Claim, Pull};
+use crate::push::{self, Push};
+use crate::refusal::{Refusal, json};
+use crate::registry::Resolver;
+use crate::{copies, records};
+
+/// Size of the list of the blobs of an image, and the time for it.
+const LIST_BYTES_MAX: usize = 128 << 10;
+const LIST_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The part of a server that distributes images.
+pub struct Distribution {
+    cluster: Cluster,
+    resolver: Resolver,
+}
+
+struct Call(ImageRequest);
+
+impl Distribution {
+    /// Serves the endpoints in the API of the cluster, as long as the result exists.
+    pub fn start(cluster: Cluster, resolver: Resolver) -> Arc<Self> {
+        let distribution = Arc::new(Self { cluster, resolver });
+        let endpoints: Arc<dyn ImageEndpoints> = distribution.clone();
+        distribution.cluster.api.serve_images(Arc::downgrade(&endpoints));
+        distribution
+    }
+
+    /// Keeps each pushed image on two nodes whenever this server leads.
+    pub fn keep_copies(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut leadership = self.cluster.store.leadership();
+            while leadership.wait_for(Option::is_some).await.is_ok() {
+                let ended = async { drop(leadership.wait_for(Option::is_none).await) };
+                tokio::select! {
+                    () = copies::lead(&self.cluster) => {}
+                    () = ended => {}
+                }
+            }
+        })
+    }
+
+    async fn route(&self, call: &Call, body: Body) -> Result<Response<Body>, Refusal> {
+        let cluster = &self.cluster;
+        Ok(match (call.0.method.as_str(), call.0.endpoint.as_str()) {
+            ("GET", "") => {
+                call.authorize("list", call.text("namespace"), "").await?;
+                json(&push::list(cluster, call.text("namespace")).await?)
+            }
+            ("DELETE", "") => {
+                let (namespace, name) = call.authorized("delete").await?;
+                json(&push::remove(cluster, namespace, &name).await?)
+            }
+            ("POST", "begin") => {
+                let push = call.push(cluster).await?;
+                json(&push.begin(blobs(body).await?).await?)
+            }
+            ("PUT", "blob") => {
+                let push = call.push(cluster).await?;
+                let size = call
+                    .text("size")
+                    .parse()
+                    .map_err(|_| Refusal::invalid("the parameter size needs a number of bytes"))?;
+                push.upload(call.text("node"), &Blob { digest: call.digest()?.to_owned(), size }, body)
+                    .await?;
+                json(&json!({}))
+            }
+            ("POST", "commit") => {
+                let push = call.push(cluster).await?;
+                json(&push.commit(call.text("node"), call.digest()?, &call.0.user.name).await?)
+            }
+            ("GET", "lookup") => json(&pull::lookup(cluster, call.claim()?).await?),
+            ("POST", "resolve") => {
+                let offer = Pull::new(cluster, call.claim()?).await?.resolve(&self.resolver).await;
+                json(&offer)
+            }
+            ("POST", "announce") => {
+                Pull::new(cluster, call.claim()?).await?.announce(call.digest()?).await?;
+                json(&json!({}))
+            }
+            ("GET", "blob") => {
+                Pull::new(cluster, call.claim()?).await?.blob(call.text("node"), call.digest()?).await?
+            }
+            ("GET", "kept") => json(&pull::kept(cluster, call.claim()?.node).await?),
+            _ => {
+                return Err(Refusal::new(
+                    StatusCode::NOT_FOUND,
+                    "the server has no such method or path for images",
+                ));
+            }
+        })
+    }
+}
+
+impl ImageEndpoints for Distribution {
+    fn serve(self: Arc<Self>, request: ImageRequest, body: Body) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(async move {
+            self.route(&Call(request), body).await.unwrap_or_else(|refusal| refusal.response())
+        })
+    }
+}
+
+impl Call {
+    async fn push<'a>(&self, cluster: &'a Cluster) -> Result<Push<'a>, Refusal> {
+        let (namespace, name) = self.authorized("create").await?;
+        Push::new(cluster, namespace, name).await
+    }
+
+    /// The namespace and the image of a change that the user may make.
+    async fn authorized(&self, verb: &str) -> Result<(&str, ImageName), Refusal> {
+        let namespace = self.text("namespace");
+        if namespace.is_empty() != (self.text("allNamespaces") == "true") {
+            return Err(Refusal::invalid("the request needs either namespace=NAME or allNamespaces=true"));
+        }
+        if !self.text("dryRun").is_empty() {
+            return Err(Refusal::invalid("requests for images have no dry run"));
+        }
+        let name = records::pushed_name(self.text("name"))?;
+        self.authorize(verb, namespace, &name.repository).await?;
+        Ok((namespace, name))
+    }
+
+    async fn authorize(&self, verb: &str, namespace: &str, repository: &str) -> Result<(), Refusal> {
+        let attributes =
+            Attributes::resource(verb, GROUP, "images").in_namespace(namespace).named(repository);
+        (self.0.authorize)(attributes).await.map_err(|message| Refusal::new(StatusCode::FORBIDDEN, message))
+    }
+
+    /// No role permits the requests of nodes.
+    fn claim(&self) -> Result<Claim<'_>, Refusal> {
+        let node = access::node::identity(&self.0.user).filter(|node| !node.is_empty());
+        let node = node.ok_or_else(|| Refusal::new(StatusCode::FORBIDDEN, "only nodes use this endpoint"))?;
+        Ok(Claim {
+            node,
+            namespace: self.text("namespace"),
+            pod: self.text("pod"),
+            image: self.text("image"),
+        })
+    }
+
+    fn digest(&self) -> Result<&str, Refusal> {
+        let invalid =
+            || Refusal::invalid("the parameter digest needs sha256: and 64 hexadecimal digits in lower case");
+        Some(self.text("digest")).filter(|text| is_digest(text)).ok_or_else(invalid)
+    }
+
+    fn text(&self, name: &str) -> &str {
+        self.0.parameters.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
+    }
+}
+
+async fn blobs(body: Body) -> Result<Vec<Blob>, Refusal> {
+    let invalid =
+        |why: &dyn std::fmt::Display| Refusal::invalid(format!("cannot read the list of blobs: {why}"));
+    let bytes = tokio::time::timeout(LIST_TIME_MAX, axum::body::to_bytes(body, LIST_BYTES_MAX)).await;
+    let bytes = bytes.map_err(|error| invalid(&error))?.map_err(|error| invalid(&error))?;
+    Ok(serde_json::from_slice::<Begin>(&bytes).map_err(|error| invalid(&error))?.blobs)
+}

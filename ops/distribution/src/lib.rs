@@ -1,0 +1,26 @@
+//! Brings images to the nodes without a registry. The servers decide what a name means and who may have a blob; the nodes only
+//! store blobs. docs/decisions/0018-images.md gives the reasons.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `endpoints` | finds the handler of a request |
+//! | `push`, `pull` | the requests of users, and those of nodes |
+//! | `copies` | keeps each pushed image on two nodes |
+//! | `records`, `answers` | what is stored about pushed images, and about the answers of registries |
+//! | `agents`, `registry` | requests to node agents and to registries |
+//! | `cluster`, `refusal` | the objects in the store, and errors |
+
+mod agents;
+mod answers;
+mod cluster;
+mod copies;
+mod endpoints;
+mod pull;
+mod push;
+mod records;
+mod refusal;
+mod registry;
+
+pub use cluster::Cluster;
+pub use endpoints::Distribution;
+pub use registry::{Proxies, Resolver};

@@ -1,0 +1,180 @@
+//! The requests of nodes. Each names a pod of the node and one of its images, so a node gets only what its pods may run.
+
+use std::collections::BTreeSet;
+
+use api_objects::images::{Lookup, Offer, is_digest};
+use api_objects::tree::{list_at, str_at};
+use axum::body::Body;
+use http::{Response, StatusCode};
+use json_tree::Value;
+use nodeagent::{ImageName, PullLogin};
+use raft_store::Feature;
+
+use crate::agents::Agent;
+use crate::answers::Answers;
+use crate::cluster::{Cluster, State, hash};
+use crate::records::{self, Scope, Stored, is_path, is_tag};
+use crate::refusal::Refusal;
+use crate::registry::Resolver;
+
+/// A node creates these pods itself, in any namespace.
+const MIRROR: &str = "kubernetes.io/config.mirror";
+/// Number of the pull secrets of a pod that are read, and of their entries that are tried.
+const LOGINS_MAX: usize = 8;
+
+/// An image of a pod, as a node names it.
+#[derive(Clone, Copy)]
+pub(crate) struct Claim<'a> {
+    pub(crate) node: &'a str,
+    pub(crate) namespace: &'a str,
+    pub(crate) pod: &'a str,
+    pub(crate) image: &'a str,
+}
+
+/// A claim that is true.
+pub(crate) struct Pull<'a> {
+    cluster: &'a Cluster,
+    state: State,
+    claim: Claim<'a>,
+    pod: Value,
+    name: ImageName,
+}
+
+/// Says whether the image of a pod was pushed.
+pub(crate) async fn lookup(cluster: &Cluster, claim: Claim<'_>) -> Result<Lookup, Refusal> {
+    let state = cluster.recent().await;
+    let (has_pushed, is_sharing) = (records::entries(&state).next().is_some(), is_sharing(cluster, &state));
+    if !has_pushed {
+        return Ok(Lookup { pushed: None, has_pushed, is_sharing });
+    }
+    let pull = Pull::at(cluster, state, claim)?;
+    let offer = |Stored { record, .. }| Offer {
+        digest: record.image.digest,
+        nodes: pull.ordered(&record.image.nodes),
+        credential: None,
+        blobs: Some(record.blobs.into_iter().map(|blob| blob.digest).collect()),
+    };
+    Ok(Lookup { pushed: pull.pushed().map(offer), has_pushed, is_sharing })
+}
+
+/// The digests of the pushed images that a node has to keep.
+pub(crate) async fn kept(cluster: &Cluster, node: &str) -> Result<BTreeSet<String>, Refusal> {
+    let state = cluster.current().await?;
+    let mut digests = BTreeSet::new();
+    for entry in records::entries(&state) {
+        let unreadable = || Refusal::unavailable(format!("cannot read the record {}", entry.object.key.name));
+        let image = Stored::of(&state, entry).ok_or_else(unreadable)?.record.image;
+        digests.extend(image.nodes.iter().any(|keeper| keeper == node).then_some(image.digest));
+    }
+    Ok(digests)
+}
+
+impl<'a> Pull<'a> {
+    pub(crate) async fn new(cluster: &'a Cluster, claim: Claim<'a>) -> Result<Self, Refusal> {
+        Self::at(cluster, cluster.recent().await, claim)
+    }
+
+    /// Asks the registry what the name means. While it is away, its last answer counts.
+    pub(crate) async fn resolve(&self, resolver: &Resolver) -> Option<Offer> {
+        let ImageName { repository, version } = &self.name;
+        let is_valid = repository.split_once('/').is_some_and(|(_, path)| is_path(path))
+            && repository.len() <= 255
+            && version.strip_prefix(':').map_or_else(|| is_digest(&version[1..]), is_tag);
+        if !is_valid || !is_sharing(self.cluster, &self.state) {
+            return None;
+        }
+        let logins = self.logins();
+        let answer = resolver.resolve(&self.name, &logins).await;
+        let answers =
+            Answers::change(self.cluster, repository, |answers| answers.learn(version, &logins, &answer))
+                .await;
+        let offer = answers.offer(version, &logins)?;
+        Some(Offer { nodes: self.ordered(&offer.nodes), ..offer })
+    }
+
+    /// Notes that the node has the image that it was offered.
+    pub(crate) async fn announce(&self, digest: &str) -> Result<(), Refusal> {
+        self.shared().filter(|offer| offer.digest == digest).ok_or_else(|| self.not_offered(digest))?;
+        Answers::change(self.cluster, &self.name.repository, |answers| {
+            answers.announce(digest, self.claim.node)
+        })
+        .await;
+        Ok(())
+    }
+
+    /// Passes on a blob of the image from another node.
+    pub(crate) async fn blob(&self, node: &str, digest: &str) -> Result<Response<Body>, Refusal> {
+        let (nodes, image) = match self.pushed() {
+            Some(Stored { record, .. }) if record.blobs.iter().any(|blob| blob.digest == digest) => {
+                (record.image.nodes, None)
+            }
+            Some(_) => (Vec::new(), None),
+            // The server does not know the blobs of this image, so the node that has it checks that.
+            None => self.shared().map(|offer| (offer.nodes, Some(offer.digest))).unwrap_or_default(),
+        };
+        if !nodes.iter().any(|offered| offered == node) {
+            return Err(self.not_offered(digest));
+        }
+        Agent { api: &self.cluster.api, node }.open(digest, image.as_deref()).await
+    }
+
+    fn at(cluster: &'a Cluster, state: State, claim: Claim<'a>) -> Result<Self, Refusal> {
+        let Claim { node, namespace, pod, image } = claim;
+        // A node takes 400, 403 and 404 for the responses of a server that has no such endpoint.
+        let refusal = || {
+            Refusal::new(
+                StatusCode::CONFLICT,
+                format!("the node {node} has no pod {namespace}/{pod} with the image {image}"),
+            )
+        };
+        let pod =
+            state.object("pods", namespace, pod).filter(|pod| runs(pod, node, image)).ok_or_else(refusal)?;
+        Ok(Self { cluster, state, claim, pod, name: ImageName::parse(image).ok_or_else(refusal)? })
+    }
+
+    /// An image of the namespace hides one for all namespaces.
+    fn pushed(&self) -> Option<Stored> {
+        let scopes = Scope::of(&self.state, self.claim.namespace).into_iter().chain([Scope::default()]);
+        scopes.into_iter().find_map(|scope| scope.find(&self.state, &self.name))
+    }
+
+    fn shared(&self) -> Option<Offer> {
+        let (answers, _) = Answers::read(&self.state, &self.name.repository);
+        answers.offer(&self.name.version, &self.logins()).filter(|_| is_sharing(self.cluster, &self.state))
+    }
+
+    fn logins(&self) -> Vec<PullLogin> {
+        let names = list_at(&self.pod, "spec.imagePullSecrets").iter().take(LOGINS_MAX);
+        let secrets = names
+            .filter_map(|secret| self.state.object("secrets", self.claim.namespace, str_at(secret, "name")));
+        let mut logins = self.name.logins(secrets);
+        logins.truncate(LOGINS_MAX);
+        logins
+    }
+
+    /// The Ready ones of these nodes. Each node that asks gets another order, which spreads the load.
+    fn ordered(&self, nodes: &[String]) -> Vec<String> {
+        let mut nodes = self.state.ready(nodes);
+        nodes.sort_by_cached_key(|node| hash(&format!("{} {node}", self.claim.node)));
+        nodes
+    }
+
+    fn not_offered(&self, digest: &str) -> Refusal {
+        Refusal::new(StatusCode::FORBIDDEN, format!("{digest} was not offered for the image {}", self.name))
+    }
+}
+
+fn is_sharing(cluster: &Cluster, state: &State) -> bool {
+    state.is_sharing() && cluster.store.has(Feature::Images)
+}
+
+/// Whether a user has given this node a pod with this image.
+fn runs(pod: &Value, node: &str, image: &str) -> bool {
+    let lists = ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"];
+    let of_containers =
+        lists.into_iter().flat_map(|list| list_at(pod, list)).map(|container| &container["image"]);
+    let of_volumes = list_at(pod, "spec.volumes").iter().map(|volume| &volume["image"]["reference"]);
+    str_at(pod, "spec.nodeName") == node
+        && pod["metadata"]["annotations"][MIRROR].is_null()
+        && of_containers.chain(of_volumes).any(|named| named.as_str() == Some(image))
+}

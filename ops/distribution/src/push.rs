@@ -1,0 +1,369 @@
+//! The requests with which users push, list and remove images.
+//!
+//! A digest is no credential: an image may consist only of blobs that its namespace has sent, or that belong to an image which the
+//! pods of the namespace can run anyway.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_objects::images::manifest::{self, Config, Descriptor, Manifest};
+use api_objects::images::{BLOBS_MAX, Blob, Image, List, Record, SIZE, Upload, is_digest};
+use axum::body::{Body, Bytes};
+use http::StatusCode;
+use nodeagent::ImageName;
+use raft_store::Feature;
+
+use crate::agents::Agent;
+use crate::cluster::{Cluster, State};
+use crate::copies::{self, CANDIDATES_MAX};
+use crate::records::{self, Scope, Stored};
+use crate::refusal::Refusal;
+
+/// Number of images of a namespace, and of the cluster. The record of a usual image has 2 KB.
+const IMAGES_MAX: usize = 200;
+const ALL_IMAGES_MAX: usize = 2000;
+/// Number of attempts to write a record that others change.
+const WRITES_MAX: usize = 5;
+
+/// A request of a user who may push under this name.
+pub(crate) struct Push<'a> {
+    cluster: &'a Cluster,
+    state: State,
+    scope: Scope,
+    name: ImageName,
+}
+
+/// The blobs that an image may have, each with the Ready nodes that have it.
+type Sources = BTreeMap<Blob, Vec<String>>;
+
+/// Collects the blobs and platforms of an image.
+struct Walk<'a> {
+    cluster: &'a Cluster,
+    sources: &'a Sources,
+    blobs: BTreeSet<Blob>,
+    platforms: BTreeSet<String>,
+}
+
+impl<'a> Push<'a> {
+    pub(crate) async fn new(cluster: &'a Cluster, namespace: &str, name: ImageName) -> Result<Self, Refusal> {
+        let state = cluster.current().await?;
+        if !cluster.store.has(Feature::Images) {
+            let why = "servers of the previous version would not know pushed images; first run `kontiki upgrade commit`, which \
+                keeps them out of the cluster";
+            return Err(Refusal::new(StatusCode::CONFLICT, why));
+        }
+        let scope = Scope::of(&state, namespace)?;
+        let object = state.object("namespaces", "", namespace).unwrap_or_default();
+        if !object["metadata"]["deletionTimestamp"].is_null() {
+            return Err(Refusal::new(
+                StatusCode::CONFLICT,
+                format!("the namespace {namespace} is being deleted"),
+            ));
+        }
+        Ok(Self { cluster, state, scope, name })
+    }
+
+    /// Chooses the node for the uploads, and says which blobs are needed.
+    pub(crate) async fn begin(&self, blobs: Vec<Blob>) -> Result<Upload, Refusal> {
+        if blobs.len() > BLOBS_MAX || !blobs.iter().all(|blob| is_digest(&blob.digest)) {
+            return Err(Refusal::invalid(format!(
+                "an image has at most {BLOBS_MAX} blobs, each with a digest of SHA-256"
+            )));
+        }
+        let blobs = BTreeSet::from_iter(blobs);
+        self.check_limits(&self.state, &blobs)?;
+        let mut refusals = Vec::new();
+        for node in self.state.candidates(&self.scope.namespace, CANDIDATES_MAX) {
+            let planning = async {
+                let sources = self.sources(&node).await?;
+                let missing = Vec::from_iter(blobs.iter().filter(|blob| !is_available(&sources, blob)));
+                self.agent(&node).check_room(total(missing.iter().copied())).await?;
+                Ok::<_, Refusal>(Vec::from_iter(missing.into_iter().map(|blob| blob.digest.clone())))
+            };
+            match planning.await {
+                Ok(missing) => return Ok(Upload { name: self.name.to_string(), node, missing }),
+                Err(refusal) => refusals.push(refusal),
+            }
+        }
+        let why = match refusals.first() {
+            None => "none is Ready, runs containerd and has room on its disk".to_owned(),
+            Some(_) => Vec::from_iter(refusals.iter().take(3).map(ToString::to_string)).join("; "),
+        };
+        let status = refusals.first().map_or(StatusCode::SERVICE_UNAVAILABLE, |refusal| refusal.status);
+        Err(Refusal::new(status, format!("no node can take the image: {why}; see `kontiki status`")))
+    }
+
+    pub(crate) async fn upload(&self, node: &str, blob: &Blob, body: Body) -> Result<(), Refusal> {
+        self.check_node(node)?;
+        self.check_size(blob.size, self.state.bytes_max())?;
+        self.agent(node).upload((&self.scope.uploader(), self.state.bytes_max()), blob, body).await
+    }
+
+    /// Gives the name its meaning once the node has all blobs, and makes the second copy.
+    pub(crate) async fn commit(&self, node: &str, digest: &str, user: &str) -> Result<Image, Refusal> {
+        self.check_node(node)?;
+        let sources = self.sources(node).await?;
+        let mut walk = Walk {
+            cluster: self.cluster,
+            sources: &sources,
+            blobs: BTreeSet::new(),
+            platforms: BTreeSet::new(),
+        };
+        walk.root(digest).await?;
+        let Walk { blobs: distinct, platforms, .. } = walk;
+        self.check_limits(&self.state, &distinct)?;
+        let blobs = Vec::from_iter(distinct.iter().cloned());
+        copies::copy(self.agent(node), (digest, &blobs), |blob| sources[blob].clone()).await?;
+        let image = Image {
+            namespace: self.scope.namespace.clone(),
+            name: self.name.to_string(),
+            digest: digest.to_owned(),
+            size: total(&blobs),
+            platforms: platforms.into_iter().collect(),
+            pushed: jiff::Timestamp::now(),
+            pushed_by: user.chars().take(256).collect(),
+            nodes: vec![node.to_owned()],
+        };
+        let record = Record { image, namespace_uid: self.scope.uid.clone(), blobs };
+        self.write(&record, &distinct).await?;
+        if let Err(error) = self.agent(node).end_uploads(&self.scope.uploader(), &record.blobs).await {
+            tracing::debug!(%error, "failed to end the uploads of an image, which will expire");
+        }
+        Ok(self.complete(record.image).await)
+    }
+
+    async fn write(&self, record: &Record, blobs: &BTreeSet<Blob>) -> Result<(), Refusal> {
+        let (key, mut attempts) = (self.scope.key(&self.name), 1..WRITES_MAX);
+        loop {
+            let state = self.cluster.current().await?;
+            self.check_limits(&state, blobs)?;
+            let (old, mut record) = (Stored::read(&state, &key), record.clone());
+            let revision = old.as_ref().and_then(|old| old.revision);
+            // The same image keeps its copies.
+            if let Some(old) = old.filter(|old| {
+                old.record.blobs == record.blobs && old.record.image.digest == record.image.digest
+            }) {
+                let others = old.record.image.nodes.into_iter().filter(|node| *node != record.image.nodes[0]);
+                let others = Vec::from_iter(others.take(api_objects::images::COPIES));
+                record.image.nodes.extend(others);
+            }
+            let stored = Stored { key: key.clone(), revision, record };
+            match stored.write(self.cluster).await {
+                Err(refusal) if refusal.status == StatusCode::CONFLICT && attempts.next().is_some() => {}
+                written => return written,
+            }
+        }
+    }
+
+    /// Makes the second copy. If that fails, the push has still succeeded, and the leader tries again.
+    async fn complete(&self, mut image: Image) -> Image {
+        let read = |state: &State| {
+            self.scope.find(state, &self.name).filter(|stored| stored.record.image.digest == image.digest)
+        };
+        if let Some(stored) = read(&self.cluster.recent().await)
+            && let Err(error) = copies::repair(self.cluster, stored).await
+        {
+            tracing::warn!(image = image.name, %error, "failed to record the second copy of a pushed image");
+        }
+        let state = self.cluster.recent().await;
+        if let Some(stored) = read(&state) {
+            image.nodes = state.ready(&stored.record.image.nodes);
+        }
+        image
+    }
+
+    async fn sources(&self, node: &str) -> Result<Sources, Refusal> {
+        let uploads = self.agent(node).uploads(&self.scope.uploader()).await?;
+        let mut sources = Sources::from_iter(uploads.into_iter().map(|blob| (blob, vec![node.to_owned()])));
+        let of_all =
+            if self.scope.namespace.is_empty() { Vec::new() } else { Scope::default().images(&self.state) };
+        let mut is_ready = BTreeMap::new();
+        for Stored { record, .. } in self.scope.images(&self.state).into_iter().chain(of_all) {
+            let mut nodes = record.image.nodes;
+            nodes.retain(|node| *is_ready.entry(node.clone()).or_insert_with(|| self.state.is_ready(node)));
+            for blob in record.blobs {
+                let known = sources.entry(blob).or_default();
+                let new = Vec::from_iter(nodes.iter().filter(|node| !known.contains(node)).cloned());
+                known.extend(new);
+            }
+        }
+        Ok(sources)
+    }
+
+    /// The uploads of a namespace are limited on each node, so it must not use every node of a large cluster.
+    fn check_node(&self, node: &str) -> Result<(), Refusal> {
+        if self
+            .state
+            .candidates(&self.scope.namespace, CANDIDATES_MAX)
+            .iter()
+            .any(|candidate| candidate == node)
+        {
+            return Ok(());
+        }
+        Err(Refusal::unavailable(format!("the node {node:?} cannot take the image; begin the push again")))
+    }
+
+    fn check_limits(&self, state: &State, blobs: &BTreeSet<Blob>) -> Result<(), Refusal> {
+        let (key, mut others) = (self.scope.key(&self.name), self.scope.images(state));
+        others.retain(|other| other.key != key);
+        let all = records::entries(state).filter(|entry| *entry.object.key.name != *key).count();
+        if others.len() >= IMAGES_MAX || all >= ALL_IMAGES_MAX {
+            let why = format!(
+                "a namespace can have {IMAGES_MAX} pushed images, and a cluster {ALL_IMAGES_MAX}; remove some with \
+                 `kontiki image remove`"
+            );
+            return Err(Refusal::new(StatusCode::INSUFFICIENT_STORAGE, why));
+        }
+        let distinct = BTreeSet::from_iter(others.iter().flat_map(|other| &other.record.blobs).chain(blobs));
+        self.check_size(total(distinct), state.bytes_max())
+    }
+
+    fn check_size(&self, bytes: u64, bytes_max: u64) -> Result<(), Refusal> {
+        if bytes <= bytes_max && bytes_max > 0 {
+            return Ok(());
+        }
+        let owner = if self.scope.namespace.is_empty() { "for all namespaces" } else { "of the namespace" };
+        let why = format!(
+            "the pushed images {owner} would have {bytes} bytes, and may have {bytes_max}; remove some with `kontiki image \
+             remove`, or raise the limit with `kontiki config set {}=SIZE`",
+            SIZE.0
+        );
+        Err(Refusal::new(StatusCode::INSUFFICIENT_STORAGE, why))
+    }
+
+    fn agent<'b>(&'b self, node: &'b str) -> Agent<'b> {
+        Agent { api: &self.cluster.api, node }
+    }
+}
+
+impl Walk<'_> {
+    async fn root(&mut self, digest: &str) -> Result<(), Refusal> {
+        let root = self.sources.keys().find(|blob| blob.digest == digest).cloned();
+        let root = self.manifest(&root.ok_or_else(|| not_sent(digest))?).await?;
+        if root.config.is_some() {
+            self.image(&root, None).await?;
+        }
+        // An index may name platforms that the user does not have.
+        for entry in root.parts.iter().filter(|_| root.config.is_none()) {
+            if is_available(self.sources, &entry.blob()) && !self.blobs.contains(&entry.blob()) {
+                let manifest = self.manifest(&entry.blob()).await?;
+                self.image(&manifest, Some(entry)).await?;
+            }
+        }
+        if self.platforms.is_empty() {
+            return Err(Refusal::invalid("the image has no variant for Linux whose blobs were sent"));
+        }
+        Ok(())
+    }
+
+    /// Adds the blobs of a manifest, which has this entry in the index.
+    async fn image(&mut self, manifest: &Manifest, entry: Option<&Descriptor>) -> Result<(), Refusal> {
+        let Some(config) = &manifest.config else {
+            return Err(Refusal::invalid("an index cannot contain another index"));
+        };
+        for part in manifest.parts.iter().chain([config]) {
+            self.add(&part.blob())?;
+        }
+        // Such as an attestation.
+        if entry.and_then(|entry| entry.platform.as_ref()).is_some_and(|platform| platform.os != "linux") {
+            return Ok(());
+        }
+        let bytes = self.read(&config.blob()).await?;
+        let parsed =
+            Config::parse(&bytes, manifest.parts.len()).map_err(|why| invalid(&config.digest, &why))?;
+        self.platforms.extend(Some(parsed.platform.name()).filter(|_| parsed.platform.os == "linux"));
+        Ok(())
+    }
+
+    async fn manifest(&mut self, blob: &Blob) -> Result<Manifest, Refusal> {
+        self.add(blob)?;
+        Manifest::parse(&self.read(blob).await?).map_err(|why| invalid(&blob.digest, &why))
+    }
+
+    fn add(&mut self, blob: &Blob) -> Result<(), Refusal> {
+        if !self.sources.contains_key(blob) {
+            return Err(not_sent(&format!("{} with {} bytes", blob.digest, blob.size)));
+        }
+        if !is_available(self.sources, blob) {
+            return Err(Refusal::unavailable(format!(
+                "no Ready node has {}; push the image again",
+                blob.digest
+            )));
+        }
+        self.blobs.insert(blob.clone());
+        if self.blobs.len() > BLOBS_MAX {
+            return Err(Refusal::invalid(format!(
+                "the image has more than {BLOBS_MAX} blobs; push fewer platforms"
+            )));
+        }
+        Ok(())
+    }
+
+    async fn read(&self, blob: &Blob) -> Result<Bytes, Refusal> {
+        if blob.size > manifest::BYTES_MAX {
+            let why = format!("a manifest or a configuration has at most {} MiB", manifest::BYTES_MAX >> 20);
+            return Err(invalid(&blob.digest, &why));
+        }
+        let mut result = Err(not_sent(&blob.digest));
+        for node in &self.sources[blob] {
+            result = Agent { api: &self.cluster.api, node }.read_small(&blob.digest).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+}
+
+/// The images of a namespace and those for all namespaces; without a namespace, every image.
+pub(crate) async fn list(cluster: &Cluster, namespace: &str) -> Result<List, Refusal> {
+    let state = cluster.current().await?;
+    let records = match Scope::of(&state, namespace)? {
+        scope if scope.namespace.is_empty() => {
+            records::all(&state).filter(|stored| !stored.is_orphan(&state)).collect()
+        }
+        scope => [scope.images(&state), Scope::default().images(&state)].concat(),
+    };
+    let mut items = Vec::from_iter(records.into_iter().map(|stored| stored.record.image));
+    let mut is_ready = BTreeMap::new();
+    for image in &mut items {
+        image.nodes.retain(|node| *is_ready.entry(node.clone()).or_insert_with(|| state.is_ready(node)));
+    }
+    items.sort_by(|one, other| (&one.namespace, &one.name).cmp(&(&other.namespace, &other.name)));
+    Ok(List { items })
+}
+
+pub(crate) async fn remove(cluster: &Cluster, namespace: &str, name: &ImageName) -> Result<Image, Refusal> {
+    let mut attempts = 1..WRITES_MAX;
+    loop {
+        let state = cluster.current().await?;
+        let Some(stored) = Scope::of(&state, namespace)?.find(&state, name) else {
+            let place = if namespace.is_empty() {
+                "for all namespaces".to_owned()
+            } else {
+                format!("to the namespace {namespace}")
+            };
+            let why = format!("no image {name} was pushed {place}; see `kontiki image list`");
+            return Err(Refusal::new(StatusCode::NOT_FOUND, why));
+        };
+        match stored.delete(cluster).await {
+            Err(refusal) if refusal.status == StatusCode::CONFLICT && attempts.next().is_some() => {}
+            deleted => return deleted.map(|()| stored.record.image),
+        }
+    }
+}
+
+fn is_available(sources: &Sources, blob: &Blob) -> bool {
+    sources.get(blob).is_some_and(|nodes| !nodes.is_empty())
+}
+
+fn total<'a>(blobs: impl IntoIterator<Item = &'a Blob>) -> u64 {
+    blobs.into_iter().fold(0, |sum, blob| sum.saturating_add(blob.size))
+}
+
+fn not_sent(blob: &str) -> Refusal {
+    Refusal::invalid(format!("the image needs the blob {blob}, which was not sent; push it again"))
+}
+
+fn invalid(digest: &str, why: &str) -> Refusal {
+    Refusal::invalid(format!("the blob {digest} of the image is not valid: {why}"))
+}

@@ -1,0 +1,37 @@
+//! Starts the distribution of images, in a server that can have nodes.
+
+use futures::FutureExt as _;
+use kontiki_cluster::client;
+use kontiki_cluster::config::proxy;
+use kontiki_distribution::{Cluster, Distribution, Proxies, Resolver};
+use nodeagent::ImageFiles;
+use runtime::panics::retrying;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::prepared::Prepared;
+
+/// Serves the endpoints until `stop`. It precedes the listeners, so that no node takes this server for one without them.
+pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &CancellationToken) {
+    let Prepared { api, config, cluster, keys: Some((keys, _)), .. } = prepared else { return };
+    if config.features.is_none() {
+        return;
+    }
+    let node = config.node.as_ref();
+    let registries = node.map_or(&config.extras.registries, |node| &node.profile.images.registries).clone();
+    let sources = ImageFiles { registries, ..ImageFiles::default() }.read();
+    let sources = sources
+        .inspect_err(|error| tracing::warn!(%error, "this server will not ask registries for shared images"));
+    let name = node.map_or("localhost", |node| &node.name);
+    let proxies = Proxies {
+        http: proxy::variable("HTTP_PROXY"),
+        https: proxy::variable("HTTPS_PROXY"),
+        exceptions: proxy::exceptions_of_runtime(cluster, name, config.advertise.ip()),
+    };
+    let client = runtime::Client::new(client::local(api, super::administrator(), "kontiki-images", None));
+    let server =
+        Cluster { store: keys.store.clone(), keyring: keys.keyring.clone(), api: api.clone(), client };
+    let distribution = Distribution::start(server, Resolver::new(sources.ok(), proxies));
+    let keeping = retrying("image-copies", move || distribution.clone().keep_copies());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(keeping).map(drop));
+}
