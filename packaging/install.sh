@@ -3,13 +3,14 @@
 #   sudo sh install.sh [OPTIONS] [SOURCE]                    only the program, as /usr/local/bin/kontiki
 #   sudo sh install.sh [OPTIONS] [SOURCE] server [FLAGS of kontiki install server]
 #   sudo sh install.sh [OPTIONS] [SOURCE] agent --join https://HOST:6443 --token-file FILE
+#   sudo sh install.sh [OPTIONS] [SOURCE] witness --join https://HOST:6443 --token-file FILE
 #
 # SOURCE is the URL or the folder of a release, or an unpacked archive; by default the folder of this script.
 #   --sha256 SUM    the archive must have this checksum
 #   --no-packages   install no packages with apt or dnf
 set -eu
 PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin
-usage='usage: install.sh [--sha256 SUM] [--no-packages] [URL | FOLDER] [server | agent] [FLAGS]'
+usage='usage: install.sh [--sha256 SUM] [--no-packages] [URL | FOLDER] [server | agent | witness] [FLAGS]'
 bundle=/opt/kontiki
 
 say() { printf '%s\n' "$*" >&2; }
@@ -85,8 +86,16 @@ provide() {
             -o DPkg::Lock::Timeout=300 "$@" </dev/null >&2 && return
     elif have dnf; then
         dnf install -y -q "$@" </dev/null >&2 && return
-        [ "$1" != containerd ] ||
-            advice="RHEL has no containerd: add a repository that has it, such as Docker's, or use a release that contains it"
+        case $1 in
+            containerd) advice="RHEL has no containerd: add a repository that has it, such as Docker's, or use a release that contains it" ;;
+            runc) advice="RHEL 10 has no runc: install containerd.io from Docker's repository, or use a release that contains runc" ;;
+            containernetworking-plugins)
+                say "installing packages: kubernetes-cni"
+                dnf install -y -q kubernetes-cni </dev/null >&2 && return
+                advice="RHEL 10 has no CNI plugins: add the repository pkgs.k8s.io for kubernetes-cni, unpack a release of"
+                advice="$advice github.com/containernetworking/plugins in /opt/cni/bin, or use a release that contains them"
+                ;;
+        esac
     else
         say "this host has neither apt-get nor dnf"
     fi
@@ -111,6 +120,15 @@ is_set() {
     grep -Eqs "^$1: *[\"']?$2" "$main" /etc/kontiki/config.d/*.yaml
 }
 
+# Whether the kernel has modules, but not those of the pod network and of the CNI plugins.
+lacks_modules() {
+    modules=/lib/modules/$(uname -r)
+    for module in br_netfilter xt_comment; do
+        [ ! -e "$modules/modules.dep" ] || grep -qs "/$module\." "$modules/modules.dep" "$modules/modules.builtin" || return 0
+    done
+    return 1
+}
+
 provide_for_node() {
     if is_set no-agent true; then return 0; fi
     set --
@@ -120,11 +138,19 @@ provide_for_node() {
         has_program runc || set -- runc
         has_plugins || set -- "$@" containernetworking-plugins
     fi
+    of_runtime=''
+    # dnf installs nothing if one package is unknown, and RHEL 10 lacks these two.
+    if ! have apt-get && have dnf; then
+        of_runtime=$*
+        set --
+    fi
     have nft || set -- "$@" nftables
     have iptables || set -- "$@" iptables
     have modprobe || set -- "$@" kmod
     if have ip; then :; elif have apt-get; then set -- "$@" iproute2; else set -- "$@" iproute; fi
     provide "$@"
+    for package in $of_runtime; do provide "$package"; done
+    if ! have apt-get && have dnf && lacks_modules; then (lenient=yes && provide "kernel-modules-extra-$(uname -r)"); fi
     # Without these, a node works, but its volumes are directories without a size limit.
     set --
     have mkfs.ext4 || set -- e2fsprogs
@@ -150,6 +176,7 @@ install_runtime() {
 # install_service ROLE FLAG…
 install_service() {
     has_node=yes has_endpoint='' has_flags='' reads_once=''
+    [ "$1" != witness ] || has_node=''
     for flag in "$@"; do
         case $flag in
             --dry-run | --help | -h) "$files/kontiki" install "$@" && return || exit ;;
@@ -159,7 +186,7 @@ install_service() {
         esac
         case $flag in
             --no-check) lenient=yes ;;
-            server | agent | --no-start | --force | --quiet | -q) ;;
+            server | agent | witness | --no-start | --force | --quiet | -q) ;;
             *) has_flags=yes ;;
         esac
     done
@@ -177,7 +204,7 @@ main() {
     source='' pinned='' installs=yes lenient=''
     while [ $# -gt 0 ]; do
         case $1 in
-            server | agent) break ;;
+            server | agent | witness) break ;;
             '') ;;
             -h | --help) echo "$usage" && return ;;
             --no-packages) installs='' ;;
@@ -212,7 +239,7 @@ main() {
     install_runtime
     replace "$files/kontiki" /usr/local/bin/kontiki
     if [ -e /etc/systemd/system/kontiki.service ]; then
-        echo "installed /usr/local/bin/kontiki; the service runs it after: sudo kontiki install server (or agent)"
+        echo "installed /usr/local/bin/kontiki; the service runs it after: sudo kontiki install server (or agent, or witness)"
     else
         echo "installed /usr/local/bin/kontiki; start a server with: sudo kontiki install server"
     fi

@@ -24,6 +24,7 @@ overrides:
     depends: ["libc6 (>= 2.34)", libgcc-s1]
   rpm:
     depends: ["glibc >= 2.34", libgcc]
+    recommends: [${RPM_RECOMMENDED}]
 contents:
   - src: ${PROGRAM}
     dst: /usr/bin/kontiki

@@ -18,12 +18,14 @@ called() {
     calls=$(paste -sd';' /run/calls) && : >/run/calls
     [ "$calls" = "$1" ] || { printf 'wanted: %s\ngot: %s\n' "$1" "$calls" && exit 1; }
 }
-# imitate FILE: a program that records its words without options, and fails if /run/offline exists.
+# imitate FILE: a program that records its words without options, and fails if /run/offline exists or a word is
+# in /run/unknown.
 imitate() {
     cat >"$1" <<'END'
 #!/bin/sh
 case "$*" in version | *--dry-run) exit ;; esac
 printf '%s\n' "${0##*/}" "$@" | grep -v '^-\|::' | paste -sd' ' >>/run/calls
+if printf '%s\n' "$@" | grep -qxFf /run/unknown; then exit 1; fi
 [ ! -e /run/offline ] || [ "${0##*/}" = kontiki ]
 END
     chmod +x "$1"
@@ -36,6 +38,9 @@ forget containerd runc nft iptables apt-get dnf
 rm -rf /usr/lib/cni /opt/cni /usr/libexec/cni
 for name in modprobe ip mkfs.ext4 mkfs.xfs; do command -v $name >/dev/null || imitate /usr/bin/$name; done
 : >/run/calls
+: >/run/unknown
+modules=/lib/modules/$(uname -r)
+mkdir -p "$modules" && mount -t tmpfs tmpfs "$modules"
 
 # A release whose program only records its calls.
 archive=$(cd /mnt && echo ./*.tar.gz) && archive=${archive#./}
@@ -63,7 +68,26 @@ called 'kontiki install server;kontiki install agent'
 
 imitate /usr/bin/dnf
 ends 0 verified piped "$url/small/" agent --join there
-called 'dnf install containerd;dnf install runc containernetworking-plugins nftables iptables;kontiki install agent there'
+first='dnf install containerd;dnf install nftables iptables;dnf install runc'
+called "$first;dnf install containernetworking-plugins;kontiki install agent there"
+
+# RHEL 10 has neither runc nor the CNI plugins, and a further package has some modules of its kernel.
+printf '%s\n' runc containernetworking-plugins kubernetes-cni >/run/unknown
+ends 4 'RHEL 10 has no runc' installs /run/www/small server
+called "$first"
+sed -i 1d /run/unknown
+ends 4 'RHEL 10 has no CNI plugins' installs /run/www/small server
+called "$first;dnf install containernetworking-plugins;dnf install kubernetes-cni"
+sed -i 2d /run/unknown
+echo kernel/net/bridge/bridge.ko.xz: >"$modules/modules.dep"
+ends 0 verified installs /run/www/small server
+called "$first;dnf install containernetworking-plugins;dnf install kubernetes-cni;dnf install kernel-modules-extra-$(uname -r);kontiki install server"
+printf 'kernel/net/%s.ko.xz:\n' bridge/br_netfilter netfilter/xt_comment >>"$modules/modules.dep"
+tar -C /run -xzf "/mnt/$archive"
+unpacked=/run/${archive%.tar.gz}
+ends 4 'dnf install nftables iptables; dnf install containernetworking-plugins (RHEL 10: kubernetes-cni' "$unpacked/kontiki" check
+: >/run/unknown
+
 touch /run/offline
 ends 4 'RHEL has no containerd' installs /run/www/small server
 called 'dnf install containerd'
@@ -82,8 +106,6 @@ imitate /usr/bin/nft
 ends 0 'this server has no node' piped "$url/real" server --no-agent
 first=$(cat /run/kontiki.pid /var/lib/kontiki/server/join-token)
 echo older >>/run/older && mv /run/older /usr/local/bin/kontiki
-tar -C /run -xzf "/mnt/$archive"
-unpacked=/run/${archive%.tar.gz}
 ends 0 'export KUBECONFIG' "$unpacked/install.sh" server
 [ "$(cat /run/kontiki.pid)" != "$(echo "$first" | head -1)" ]
 [ "$(cat /var/lib/kontiki/server/join-token)" = "$(echo "$first" | tail -n +2)" ]

@@ -3,8 +3,8 @@
 use command::shell;
 
 use super::IntendedUse;
-use crate::containerd;
 use crate::finding::Finding;
+use crate::{containerd, packages};
 
 /// Programs with the Debian package that contains them, and what needs them.
 const PROGRAMS: [(&str, &str, &str); 2] =
@@ -15,7 +15,7 @@ pub(super) fn check(wanted: &IntendedUse) -> Finding {
         PROGRAMS.into_iter().filter(|(program, _, _)| shell::find(program).is_none()).collect();
     // Another runtime says itself where it looks for them.
     if wanted.has_own_runtime && containerd::plugin_folder().is_none() {
-        missing.push(("bridge", "containernetworking-plugins", "the network of pods"));
+        missing.push(("bridge", packages::CNI_PLUGINS, "the network of pods"));
     }
     if missing.is_empty() {
         let names =
@@ -26,7 +26,7 @@ pub(super) fn check(wanted: &IntendedUse) -> Finding {
             missing.iter().map(|(program, _, purpose)| format!("{program} (for {purpose})")).collect();
         let packages: Vec<&str> = missing.iter().map(|(_, package, _)| *package).collect();
         let text = format!("missing programs: {}", names.join(", "));
-        Finding::fail("programs", text, format!("apt-get install {}", packages.join(" ")))
+        Finding::fail("programs", text, packages::advice(&packages))
     }
 }
 
@@ -37,11 +37,11 @@ pub(super) fn check_volumes() -> Finding {
     if !std::path::Path::new("/dev/loop-control").exists() {
         Finding::warn("volumes", format!("the host has no loop devices, {unlimited}"), "modprobe loop")
     } else if lacks(&["mkfs.ext4", "e2fsck", "resize2fs", "losetup", "mount"]) {
-        let fix = "apt-get install e2fsprogs xfsprogs mount";
+        let fix = packages::advice(&["e2fsprogs", "xfsprogs", "mount"]);
         Finding::warn("volumes", format!("e2fsprogs or losetup is missing, {unlimited}"), fix)
     } else if lacks(&["mkfs.xfs", "xfs_growfs"]) {
         let text = "xfsprogs is missing, so large volumes get ext4, whose backups pause pods for longer";
-        Finding::warn("volumes", text, "apt-get install xfsprogs")
+        Finding::warn("volumes", text, packages::advice(&["xfsprogs"]))
     } else {
         Finding::ok("volumes", "the host has loop devices, e2fsprogs and xfsprogs")
     }

@@ -37,12 +37,16 @@ pub(super) fn check(wanted: &IntendedUse) -> Vec<Finding> {
     findings
 }
 
+fn installation() -> String {
+    format!("{}, or set --runtime-endpoint", crate::packages::advice(&["containerd", "runc"]))
+}
+
 fn own(wanted: &IntendedUse) -> Finding {
     let missing: Vec<&str> =
         PROGRAMS.into_iter().filter(|name| containerd::program(name).is_none()).collect();
     if !missing.is_empty() {
         let text = format!("missing programs of the container runtime: {}", missing.join(", "));
-        return absent(wanted, text, "apt-get install containerd runc, or set --runtime-endpoint");
+        return absent(wanted, text, &installation());
     }
     let Some(version) = own_runtime::version() else {
         return Finding::fail(NAME, "`containerd --version` fails", "install containerd again");
@@ -79,7 +83,7 @@ fn foreign(wanted: &IntendedUse) -> Vec<Finding> {
             let text = format!("no container runtime answers at {}: {why}", socket.display());
             let fix = match containerd::program("containerd") {
                 Some(_) => "systemctl enable --now containerd, or set --runtime-endpoint",
-                None => "apt-get install containerd runc, or set --runtime-endpoint",
+                None => &installation(),
             };
             return vec![absent(wanted, text, fix)];
         }
@@ -124,7 +128,7 @@ fn answers(name: &str, socket: &Path) -> Finding {
 
 fn absent(wanted: &IntendedUse, text: String, fix: &str) -> Finding {
     match wanted.role {
-        Role::Agent => Finding::fail(NAME, text, fix),
+        Role::Agent | Role::Witness => Finding::fail(NAME, text, fix),
         // The API is served without a runtime, and the node joins when the runtime answers.
         Role::Server => Finding::warn(NAME, text, format!("{fix}; for a server without pods: --no-agent")),
     }
