@@ -25,6 +25,7 @@ mod export;
 mod extras;
 mod get;
 mod history;
+mod image;
 mod images;
 mod import;
 mod install;
@@ -54,6 +55,7 @@ mod top;
 mod ui;
 mod upgrade;
 mod volume;
+mod witness;
 
 /// A complete Kubernetes cluster in a single binary.
 #[derive(Debug, Parser)]
@@ -71,7 +73,7 @@ enum Verb {
     Dev(Box<dev::Dev>),
     /// Run a control-plane replica, and a worker node unless --no-agent is given.
     Server(Box<server::Server>),
-    /// Check whether this host can run a server or a worker node, or whether the network of the cluster works.
+    /// Check whether this host can run a server, a worker node or a witness, or whether the network of the cluster works.
     Check(Box<check::Check>),
     /// Install Kontiki on this host as a systemd service.
     Install {
@@ -82,13 +84,15 @@ enum Verb {
     Uninstall(install::Uninstall),
     /// Run a worker node that joins the cluster of a server.
     Agent(Box<agent::Agent>),
+    /// Run a witness: a third vote that lets a cluster of two servers tolerate the loss of one.
+    Witness(Box<witness::Witness>),
     /// Run only the controllers, in the place of kube-controller-manager.
     Controllers(Box<separate::Controllers>),
     /// Run only the scheduler, in the place of kube-scheduler.
     Scheduler(separate::Scheduler),
     /// Run only the service proxy, in the place of kube-proxy.
     Proxy(Box<separate::Proxy>),
-    /// Manage the tokens with which worker nodes join.
+    /// Manage the tokens with which hosts join.
     Token {
         #[command(subcommand)]
         verb: token::Token,
@@ -98,12 +102,12 @@ enum Verb {
         #[command(subcommand)]
         verb: cert::Cert,
     },
-    /// List, remove and replace the servers of a cluster.
+    /// List, remove and replace the servers and witnesses of a cluster.
     Member {
         #[command(subcommand)]
         verb: member::Member,
     },
-    /// Make a new cluster from the data of one stopped server, after the majority of the servers was lost.
+    /// Make a new cluster from the data of one stopped server or witness, after the majority of the servers was lost.
     Recover(recover::Recover),
     /// Show whether the cluster is healthy, and what to do if it is not.
     Status(status::Status),
@@ -120,6 +124,11 @@ enum Verb {
     Volume {
         #[command(subcommand)]
         verb: volume::Volume,
+    },
+    /// Push images to the cluster without a registry, and list and remove them.
+    Image {
+        #[command(subcommand)]
+        verb: image::ImageVerb,
     },
     /// Create the data of a first server from a cluster of kubeadm, k3s, RKE2 or k0s.
     Import(Box<import::Import>),
@@ -189,7 +198,7 @@ impl Cli {
         let mut words: Vec<OsString> = std::env::args_os().collect();
         let mut matches = Self::command().get_matches_from(&words);
         let further = match matches.subcommand() {
-            Some((name @ ("server" | "agent"), command)) => configured(name, command)?,
+            Some((name @ ("server" | "agent" | "witness"), command)) => configured(name, command)?,
             Some((
                 "backup" | "cert" | "check" | "export" | "import" | "member" | "recover" | "restore"
                 | "secrets" | "status" | "token" | "upgrade" | "volume",
@@ -218,6 +227,7 @@ impl Cli {
             Verb::Install { verb } => verb.run(&built(), &progress),
             Verb::Uninstall(uninstall) => uninstall.run(&built(), &progress),
             Verb::Agent(agent) => agent.run(),
+            Verb::Witness(witness) => witness.run(),
             Verb::Controllers(controllers) => controllers.run(),
             Verb::Scheduler(scheduler) => scheduler.run(),
             Verb::Proxy(proxy) => proxy.run(),
@@ -230,6 +240,7 @@ impl Cli {
             Verb::Backup(backup) => backup.run(&progress),
             Verb::Restore(restore) => restore.run(&progress),
             Verb::Volume { verb } => verb.run(&progress),
+            Verb::Image { verb } => verb.run(&progress),
             Verb::Import(import) => import.run(&progress),
             Verb::Export { verb } => verb.run(),
             Verb::Kubeconfig { verb } => verb.run(),

@@ -104,7 +104,7 @@ function members({ members, servers = [], store }) {
     table([
       ["Name", (member) => member.name],
       ["Address", (member) => member.address],
-      ["Role", (member) => member.role],
+      ["Role", ({ role, witness }) => (witness && role !== "learner" ? "witness" : role)],
       ["State", state],
       ["Version", (member) => member.version],
       ["Free space", disks],

@@ -66,6 +66,6 @@ pub use replica::{
 pub use seams::{Clock, HashSeed, Random, Seams};
 pub use space::{FREE_BYTES_MIN, RESERVE_BYTES, Shortage, make_room_to_start};
 pub use store::{Epoch, Options, Rewind, Rewound, Store};
-pub use summaries::Summaries;
+pub use summaries::{Summaries, SummaryQuestion};
 pub use volume::Volume;
 pub use watcher::Watcher;

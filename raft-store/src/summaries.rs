@@ -12,13 +12,16 @@ use tokio::sync::{mpsc, oneshot};
 /// Number of requests that may wait for the owner. Each other member sends one at a time.
 const WAITING_MAX: usize = 16;
 
+/// The message of a request, which is usually empty, and the channel for the answer.
+pub type SummaryQuestion = (Bytes, oneshot::Sender<Bytes>);
+
 /// The channel to the owner of a store.
 #[derive(Debug, Default)]
-pub struct Summaries(Mutex<Option<mpsc::Sender<oneshot::Sender<Bytes>>>>);
+pub struct Summaries(Mutex<Option<mpsc::Sender<SummaryQuestion>>>);
 
 impl Summaries {
     /// Returns the requests from now on. The receiver of an earlier call gets no more.
-    pub fn requests(&self) -> mpsc::Receiver<oneshot::Sender<Bytes>> {
+    pub fn requests(&self) -> mpsc::Receiver<SummaryQuestion> {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
         receiver
@@ -28,7 +31,8 @@ impl Summaries {
     pub(crate) async fn answer(&self, request: &SummaryRequest, now: Duration) -> SummaryReply {
         let owner = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (sender, answer) = oneshot::channel();
-        let summary = match owner.filter(|_| !request.is_probe).map(|owner| owner.try_send(sender)) {
+        let question = (request.message.clone(), sender);
+        let summary = match owner.filter(|_| !request.is_probe).map(|owner| owner.try_send(question)) {
             Some(Ok(())) => answer.await.unwrap_or_default(),
             Some(Err(_)) | None => Bytes::new(),
         };

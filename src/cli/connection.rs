@@ -119,11 +119,11 @@ impl Connection {
         }
     }
 
-    /// The data directories of the server or worker node on this host, or of the hosts of a local cluster with their names.
+    /// The data directories of the server, node or witness on this host, or of the hosts of a local cluster with their names.
     /// `None` for another cluster.
     pub(super) fn host_dirs(&self) -> Result<Option<Vec<(String, PathBuf)>>, Failure> {
-        let is_worker = self.find_cluster && std::fs::read_dir(self.data_dir.join("agent")).is_ok();
-        if is_worker || self.is_on_server()? {
+        let has = |folder: &str| std::fs::read_dir(self.data_dir.join(folder)).is_ok();
+        if (self.find_cluster && (has("agent") || has("witness"))) || self.is_on_server()? {
             return Ok(Some(vec![(String::new(), self.data_dir.clone())]));
         }
         Ok(self.local()?.map(ExistingCluster::host_dirs))

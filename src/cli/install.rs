@@ -1,4 +1,4 @@
-//! `kontiki install` and `kontiki uninstall`: a server or a worker node that systemd starts with the host.
+//! `kontiki install` and `kontiki uninstall`: a server, a worker node or a witness that systemd starts with the host.
 
 use std::ffi::OsString;
 
@@ -7,10 +7,11 @@ use command::failure::{Code, Failure};
 use command::output::answer;
 use command::progress::Progress;
 use kontiki_cluster::config::files::Settings;
+use kontiki_cluster::peers::Enrolment;
 use kontiki_host::install::{Configuration, Installation};
 use kontiki_host::role::Role;
 
-use super::{agent, server};
+use super::{agent, server, witness};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Install {
@@ -24,6 +25,11 @@ pub(super) enum Install {
     /// The flags of `kontiki agent` are written to /etc/kontiki/config.yaml. Without any, the present configuration stays,
     /// and the binary is replaced by this one.
     Agent(Box<InstallAgent>),
+    /// Install a witness: a third vote that lets a cluster of two servers tolerate the loss of one.
+    ///
+    /// The flags of `kontiki witness` are written to /etc/kontiki/config.yaml. Without any, the present configuration stays,
+    /// and the binary is replaced by this one.
+    Witness(Box<InstallWitness>),
 }
 
 #[derive(Debug, Args)]
@@ -40,6 +46,14 @@ pub(super) struct InstallAgent {
     how: InstallFlags,
     #[command(flatten)]
     agent: agent::Agent,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct InstallWitness {
+    #[command(flatten)]
+    how: InstallFlags,
+    #[command(flatten)]
+    witness: witness::Witness,
 }
 
 /// How to install.
@@ -75,6 +89,7 @@ impl Install {
         let (role, how) = match &self {
             Self::Server(given) => (Role::Server, &given.how),
             Self::Agent(given) => (Role::Agent, &given.how),
+            Self::Witness(given) => (Role::Witness, &given.how),
         };
         // The values of the flags are checked by now. The file gets them as they were typed.
         let words: Vec<OsString> = std::env::args_os().collect();
@@ -93,6 +108,9 @@ impl Install {
         }
         let command = root.find_subcommand(&name).expect("the command exists");
         let configuration = Configuration::of_flags(role, command, flags)?;
+        if let (Role::Witness, Some(token)) = (role, &configuration.token) {
+            Enrolment::check_token(token)?;
+        }
         let installation = Installation::plan(&configuration, how.force)?;
         if how.dry_run {
             return answer(installation.to_string().trim_end());
@@ -105,7 +123,7 @@ impl Install {
             return answer("start it with: systemctl enable --now kontiki");
         }
         let next = kontiki_host::install::start(role, progress)?;
-        if !how.no_check {
+        if !how.no_check && role != Role::Witness {
             kontiki_host::connectivity::after_install(progress)?;
         }
         answer(&next)

@@ -102,7 +102,7 @@ impl Keys {
             return Ok(());
         };
         Err(Failure::new(Code::Conflict, format!("these keys do not decrypt {}", entry.object.key))
-            .fix("pass the keys of the cluster that the backup was made of, exported after its last `kontiki secrets rotate-key`"))
+            .fix("pass the keys of the cluster that the data belongs to, exported after its last `kontiki secrets rotate-key`"))
     }
 
     pub(super) fn install(&self, dir: &Path) -> Result<(), Failure> {

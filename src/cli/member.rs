@@ -22,7 +22,7 @@ pub(super) enum Member {
         #[arg(short, long, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
-    /// Remove a running or lost server from the cluster. Refused if the remaining servers would have no quorum.
+    /// Remove a running or lost server or witness from the cluster. Refused if the remaining servers would have no quorum.
     Remove {
         /// Name, id, address or host of the server.
         member: String,
@@ -87,6 +87,11 @@ impl Member {
                     if coming.id == leaving.id {
                         return Err(Failure::new(Code::Usage, "a server cannot replace itself"));
                     }
+                    if coming.is_witness && !leaving.is_witness {
+                        return Err(Failure::new(Code::Usage, "a witness cannot replace a server")
+                            .why("it serves no API and has no keys")
+                            .fix(format!("to have one server less: kontiki member remove {}", leaving.id)));
+                    }
                     remove(&members, &leaving).await
                 }
             }
@@ -127,19 +132,32 @@ async fn remove(members: &Members, leaving: &ListedMember) -> Result<(), Failure
     let before = members.with_quorum(Code::Conflict).await?;
     members.remove(leaving).await?;
     // The asked server may be the one that has left.
-    let voters =
-        before.members.iter().filter(|one| one.role != Role::Learner && one.id != leaving.id).count();
+    let after =
+        Membership { members: before.members.iter().filter(|one| one.id != leaving.id).cloned().collect() };
     answer(&format!(
-        "removed server {} at {}; {voters} voting servers remain, of which {} may fail",
+        "removed {} {} at {}; {} voting servers{} remain, of which {} may fail",
+        leaving.noun(),
         before.handle(leaving),
         leaving.address,
-        voters.saturating_sub(1) / 2,
+        after.voters() - after.witnesses(),
+        and_witnesses(&after),
+        after.voters().saturating_sub(1) / 2,
     ))
+}
+
+/// What follows the number of the voting servers in a sentence.
+pub(super) fn and_witnesses(membership: &Membership) -> String {
+    match membership.witnesses() {
+        0 => String::new(),
+        1 => " and a witness".to_owned(),
+        count => format!(" and {count} witnesses"),
+    }
 }
 
 pub(super) fn table(membership: &Membership) -> String {
     let row = |member: &ListedMember| {
         let role = match member.role {
+            Role::Leader | Role::Voter if member.is_witness => "witness",
             Role::Leader => "leader",
             Role::Voter => "voter",
             Role::Learner => "learner",
@@ -171,6 +189,7 @@ mod tests {
             name: (host < 13).then(|| format!("host-{host}")),
             address: format!("10.0.0.{host}:6444"),
             role,
+            is_witness: host == 9,
             silent_seconds,
             reachable: Some(behind.is_some()),
             behind,
@@ -186,7 +205,7 @@ mod tests {
         };
         let expected = "\
 ID      ADDRESS          ROLE      STATE                 BEHIND   NAME
-80224   10.0.0.9:6444    voter     reachable             12       host-9
+80224   10.0.0.9:6444    witness   reachable             12       host-9
 1       10.0.0.11:6444   leader    reachable             0        host-11
 906     10.0.0.13:6444   learner   unreachable for 71s   -        -";
         assert_eq!(table(&membership), expected);

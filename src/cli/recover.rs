@@ -1,15 +1,25 @@
 //! `kontiki recover`: makes a new cluster from the data of one server, after the majority of the servers was lost.
+//!
+//! A witness may have newer data than every server that is left, but it has no keys. Its data is therefore combined with the keys
+//! of a server, or with exported ones.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use access::pki::PeerMaterial;
+use access::pki::{PeerMaterial, cluster_id};
 use clap::Args;
 use command::failure::{Code, Failure, Step};
 use command::output::answer;
-use kontiki_cluster::data_dir;
+use kontiki_cluster::keys::file::KeyFile;
+use kontiki_cluster::peers::FOUNDER;
+use kontiki_cluster::{data_dir, witness};
 use raft_store::peers::grpc::PEER_NAME;
 use raft_store::{MemberId, MemberInfo, Position, StoppedMember};
+
+use super::keys::Keys;
+use super::rehearsal::create_server_dir;
+
+const SERVER: &str = "server";
 
 /// Flags of `kontiki recover`.
 #[derive(Debug, Args)]
@@ -17,16 +27,22 @@ pub(super) struct Recover {
     /// Data directory of the stopped server from which the new cluster is made.
     #[arg(long, default_value = "/var/lib/kontiki")]
     data_dir: PathBuf,
-    /// Data directory of another stopped server, or a copy of it. The command is refused if that one has newer data. May
-    /// be given more than once.
+    /// Data directory of another stopped server or witness, or a copy of it. The command is refused if that one has newer
+    /// data. May be given more than once.
     #[arg(long, value_name = "DIR")]
     compare: Vec<PathBuf>,
+    /// Data directory of the stopped witness, or a copy of it. Its data is used if it is newer than that of the server.
+    #[arg(long, value_name = "DIR")]
+    witness: Option<PathBuf>,
+    /// The file from `kontiki backup export-keys`, if only the witness has its data. A new server is created in --data-dir.
+    #[arg(long, value_name = "FILE", requires = "witness")]
+    keys: Option<PathBuf>,
     /// Do not ask for confirmation.
     #[arg(short, long)]
     yes: bool,
 }
 
-/// The data of one stopped server.
+/// The data of one stopped server or witness.
 struct Server {
     dir: PathBuf,
     id: MemberId,
@@ -35,22 +51,93 @@ struct Server {
 
 impl Recover {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let survivor = Server::open(&self.data_dir)?;
-        let others = self.compare.iter().map(|dir| Server::open(dir)).collect::<Result<Vec<_>, _>>()?;
-        let mut text = String::new();
-        for server in std::iter::once(&survivor).chain(&others) {
-            text += &server.described();
+        let witness = self.witness.as_ref().map(|dir| Server::open(dir, witness::FOLDER)).transpose()?;
+        if let (Some(witness), Some(keys)) = (&witness, &self.keys) {
+            return self.with_keys(witness, keys);
         }
-        if let Some(newer) = others.iter().find(|other| other.data.last() > survivor.data.last()) {
-            tell(&text)?;
-            let newer = newer.dir.parent().unwrap_or(&newer.dir).display().to_string();
-            return Err(Failure::new(Code::Conflict, format!("{newer} has newer data"))
-                .why(format!("writes would be lost that are not in {}", self.data_dir.display()))
-                .fix(format!("recover that server instead: kontiki recover --data-dir {newer}")));
+        let mut survivor = self.survivor()?;
+        witness.iter().try_for_each(|witness| survivor.check_witness(witness))?;
+        let text: String = std::iter::once(&survivor).chain(&witness).map(Server::described).collect();
+        let newer = witness.filter(|witness| witness.data.last() > survivor.data.last());
+        self.check_newest(newer.as_ref().unwrap_or(&survivor), &text)?;
+        if let Some(witness) = newer {
+            survivor.check_keys(&witness)?;
+            tell("\nThe witness has newer data, which replaces that of the server.\n")?;
+            survivor.data.adopt(witness.data);
         }
-        tell(&(text + &consequences(&survivor)))?;
+        tell(&consequences(&survivor))?;
+        if self.witness.is_none() && survivor.data.members().iter().any(|member| member.is_witness) {
+            tell(
+                "The witness may have writes that this server lacks. If its data exists, add: --witness DIR\n",
+            )?;
+        }
         self.confirm()?;
         self.found(survivor)
+    }
+
+    fn survivor(&self) -> Result<Server, Failure> {
+        if self.data_dir.join(SERVER).exists()
+            || (self.witness.is_none() && role_in(&self.data_dir) == SERVER)
+        {
+            return Server::open(&self.data_dir, SERVER);
+        }
+        Err(Failure::new(Code::NotFound, format!("{} contains no server of a cluster", self.data_dir.display()))
+            .why("a witness has the objects, but none of the keys that a server needs")
+            .fix("copy the data directory of the witness to the host of a server, and run there: kontiki recover --witness COPY\n\
+                  if no server has its data, add the file of `kontiki backup export-keys`: --keys FILE"))
+    }
+
+    /// Prints the description of all data, and refuses if one of `--compare` is newer than `used`.
+    fn check_newest(&self, used: &Server, described: &str) -> Result<(), Failure> {
+        let others = self.compare.iter().map(|dir| Server::open(dir, role_in(dir)));
+        let others = others.collect::<Result<Vec<_>, _>>()?;
+        tell(&format!("{described}{}", String::from_iter(others.iter().map(Server::described))))?;
+        let newer = others.iter().filter(|other| other.data.last() > used.data.last());
+        // A server is preferred to a witness with the same data.
+        let Some(newer) = newer.max_by_key(|other| (other.data.last(), !other.is_witness())) else {
+            return Ok(());
+        };
+        let dir = newer.data_dir().display();
+        let fix = match newer.is_witness() {
+            true => format!("use the data of that witness: replace --compare {dir} with --witness {dir}"),
+            false => format!("recover that server instead: kontiki recover --data-dir {dir}"),
+        };
+        Err(Failure::new(Code::Conflict, format!("{dir} has newer data"))
+            .why(format!("writes would be lost that are not in {}", used.data_dir().display()))
+            .fix(fix))
+    }
+
+    /// Creates a first server from the data of a witness and the exported keys.
+    fn with_keys(&self, witness: &Server, keys: &Path) -> Result<(), Failure> {
+        let dir = self.data_dir.join(SERVER);
+        if dir.exists() {
+            return Err(Failure::new(Code::Conflict, format!("{} exists", dir.display()))
+                .why("with --keys, the command creates a server, and never replaces one")
+                .fix(format!(
+                    "omit --keys to use that server, or move it away: mv {0} {0}.old",
+                    dir.display()
+                )));
+        }
+        let keys = Keys::read(keys)?;
+        keys.check(witness.data.view())?;
+        self.check_newest(witness, &witness.described())?;
+        tell(
+            "\nThis makes a new cluster from the data of the witness. Writes that are not in its log are lost.\n\
+              All earlier members are excluded, and can only join again without their data.\n",
+        )?;
+        self.confirm()?;
+        create_server_dir(&dir, |dir| {
+            keys.install(dir)?;
+            let created = witness.data.frozen().create_cluster(dir, FOUNDER);
+            created
+                .map(drop)
+                .map_err(|error| data_dir::explained(dir, "cannot write the data of the new cluster", &error))
+        })?;
+        answer(&format!(
+            "{} has the only member of a new cluster\n\
+             start this server without --join, and let a second server and the witness join it without their data",
+            dir.display()
+        ))
     }
 
     fn confirm(&self) -> Result<(), Failure> {
@@ -73,6 +160,12 @@ impl Recover {
     fn found(&self, survivor: Server) -> Result<(), Failure> {
         let Server { dir, id, data } = survivor;
         let address = address_of(id, &data.members());
+        let of_witness = match data.members().iter().any(|member| member.is_witness) {
+            true => {
+                "\n  on the witness, run `kontiki uninstall`, and install it again: kontiki token create --role witness"
+            }
+            false => "",
+        };
         PeerMaterial::replace(&dir.join("pki"), PEER_NAME, jiff::Timestamp::now())
             .map_err(|error| data_dir::explained(&dir, "cannot create the new identity", &error))?;
         let revision = data
@@ -86,30 +179,70 @@ impl Recover {
              start it, with its usual flags:     kontiki server --data-dir {dir}\n  \
              on each other host, remove the old data and join:\n                                      \
              rm -r /var/lib/kontiki/server\n                                      \
-             kontiki server --join https://{host}:6443 --token-file TOKEN   # a copy of {dir}/server/join-token"
+             kontiki server --join https://{host}:6443 --token-file TOKEN   # a copy of {dir}/server/join-token{of_witness}"
         ))
     }
 }
 
 impl Server {
-    fn open(data_dir: &Path) -> Result<Self, Failure> {
-        let dir = data_dir.join("server");
+    /// `role` is the name of the folder in the data directory.
+    fn open(data_dir: &Path, role: &str) -> Result<Self, Failure> {
+        let dir = data_dir.join(role);
         let member = std::fs::read_to_string(dir.join("member")).map_err(|error| {
-            Failure::new(Code::NotFound, format!("{} contains no server of a cluster", data_dir.display()))
+            let flag = if role == SERVER { "--data-dir" } else { "--witness" };
+            Failure::new(Code::NotFound, format!("{} contains no {role} of a cluster", data_dir.display()))
                 .why(format!("{}: {error}", dir.join("member").display()))
-                .fix("name the directory that the server was started with: --data-dir DIR")
+                .fix(format!("name the directory that the {role} was started with: {flag} DIR"))
         })?;
-        let id = member.trim().parse().step("cannot read the number of the server")?;
-        let data = StoppedMember::open(&dir)
-            .map_err(|error| data_dir::explained(&dir, "cannot read the data of the server", &error))?;
+        let id = member.trim().parse().step(&format!("cannot read the number of the {role}"))?;
+        let data = StoppedMember::open(&dir).map_err(|error| {
+            data_dir::explained(&dir, &format!("cannot read the data of the {role}"), &error)
+        })?;
         Ok(Self { dir, id: MemberId(id), data })
+    }
+
+    fn is_witness(&self) -> bool {
+        self.dir.ends_with(witness::FOLDER)
+    }
+
+    fn data_dir(&self) -> &Path {
+        self.dir.parent().unwrap_or(&self.dir)
+    }
+
+    /// Refuses the witness of another cluster, also of the one before an earlier recovery. The log of a server that is older
+    /// than the witness does not name it, and an interrupted recovery has replaced the authority.
+    fn check_witness(&self, witness: &Self) -> Result<(), Failure> {
+        let cluster =
+            |one: &Self| cluster_id(&std::fs::read_to_string(one.dir.join("pki/peer-ca.crt")).ok()?);
+        let is_member = self.data.members().iter().any(|member| member.id == witness.id);
+        if is_member || (cluster(self).is_some() && cluster(self) == cluster(witness)) {
+            return Ok(());
+        }
+        Err(Failure::new(Code::Conflict, format!("{} belongs to another cluster", witness.dir.display()))
+            .why("it has another peer CA, and the server does not know it as a member")
+            .fix("name the witness of this server, or omit --witness"))
+    }
+
+    /// Refuses objects that were encrypted after this copy of a server was made. A KMS provider that is away says nothing.
+    fn check_keys(&self, witness: &Self) -> Result<(), Failure> {
+        let Ok(KeyFile { keyring, .. }) = KeyFile::read(&self.dir) else { return Ok(()) };
+        let mut used = witness.data.view().sealings();
+        let Some((id, count)) = used.find(|(id, count)| *count > 0 && !keyring.contains(id)) else {
+            return Ok(());
+        };
+        Err(Failure::new(Code::Conflict, "the keys of this server do not decrypt the data of the witness")
+            .why(format!(
+                "{count} objects are encrypted with the key {id}, which is newer than this server's data"
+            ))
+            .fix("move the data of the server away, and pass newer keys with --keys; or omit --witness"))
     }
 
     fn described(&self) -> String {
         let Position { term, index } = self.data.last();
         format!(
-            "{}: server {}\n  last log entry {index} of term {term}, revision {}, {} objects\n",
+            "{}: {} {}\n  last log entry {index} of term {term}, revision {}, {} objects\n",
             self.dir.display(),
+            noun(self.is_witness()),
             self.id,
             self.data.revision(),
             self.data.objects(),
@@ -117,11 +250,21 @@ impl Server {
     }
 }
 
+/// The folder of the member in a data directory.
+fn role_in(data_dir: &Path) -> &'static str {
+    noun(!data_dir.join(SERVER).exists() && data_dir.join(witness::FOLDER).exists())
+}
+
+fn noun(is_witness: bool) -> &'static str {
+    if is_witness { witness::FOLDER } else { SERVER }
+}
+
 fn consequences(survivor: &Server) -> String {
     let members = survivor.data.members();
     let others = members.iter().filter(|member| member.id != survivor.id);
-    let others: Vec<String> =
-        others.map(|member| format!("  server {} at {}\n", member.id, member.address)).collect();
+    let others: Vec<String> = others
+        .map(|member| format!("  {} {} at {}\n", noun(member.is_witness), member.id, member.address))
+        .collect();
     let excluded = match others.is_empty() {
         true => "The cluster has no other servers.\n".to_owned(),
         false => format!(

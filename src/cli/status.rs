@@ -16,12 +16,13 @@ use super::table;
 
 const FINDINGS_SHOWN_MAX: usize = 20;
 /// The commands in advice that find their cluster as this one does, and those that only know kubeconfigs.
-const OF_OPERATORS: [&str; 7] = [
+const OF_OPERATORS: [&str; 8] = [
     "kontiki member ",
     "kontiki backup schedule ",
     "kontiki backup create ",
     "kontiki cert ",
     "kontiki secrets ",
+    "kontiki token ",
     "kontiki upgrade ",
     "kontiki volume ",
 ];
@@ -70,6 +71,9 @@ impl Status {
             }
             if fix == RECOVER {
                 return Ok("start or connect the other servers".to_owned());
+            }
+            if let Some((before, role)) = fix.split_once("kontiki token create --role ") {
+                return Ok(format!("{before}{}", local.addition(role)));
             }
             let host = text(&finding["subject"]).strip_prefix("server/").unwrap_or_default();
             let renew = format!("kontiki cert rotate{}", self.connection.flags());
@@ -122,7 +126,8 @@ fn page(status: &Value) -> Result<String, Failure> {
     if !servers.members.is_empty() {
         let tolerance =
             servers.may_fail().map_or("no quorum".to_owned(), |count| format!("{count} may fail"));
-        lines.push(format!("Servers       {} voting, {tolerance}", servers.voters()));
+        let (voting, witnesses) = (servers.voters() - servers.witnesses(), member::and_witnesses(&servers));
+        lines.push(format!("Servers       {voting} voting{witnesses}, {tolerance}"));
     }
     lines.extend(summary(status).iter().map(|one| line(one)));
     if !servers.members.is_empty() {

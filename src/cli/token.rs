@@ -10,7 +10,7 @@ use command::output::answer;
 use command::process::run;
 use command::progress::Progress;
 use jiff::SignedDuration;
-use kontiki_cluster::tokens::ListedToken;
+use kontiki_cluster::tokens::{Invitee, ListedToken};
 use kontiki_host::role::Role;
 
 use super::member::{Connection, Output};
@@ -25,7 +25,7 @@ pub(super) enum Token {
         /// How long nodes can join with it, such as 30m or 24h; 0s for no expiry.
         #[arg(long, default_value = "24h", value_name = "DURATION")]
         ttl: SignedDuration,
-        /// How many nodes can join with it; by default one server, or any number of worker nodes.
+        /// How many nodes can join with it; by default one server or witness, or any number of worker nodes.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         uses: Option<u32>,
         /// What the token is for.
@@ -72,8 +72,13 @@ impl Token {
                     let step = progress.step("token");
                     let token = match role {
                         Role::Agent => tokens.create(lifetime, uses, &description).await?.to_string(),
-                        Role::Server => {
-                            tokens.invite(lifetime, uses.unwrap_or(1), &description).await?.to_string()
+                        Role::Server | Role::Witness => {
+                            let invitee =
+                                if role == Role::Server { Invitee::Server } else { Invitee::Witness };
+                            tokens
+                                .invite(invitee, lifetime, uses.unwrap_or(1), &description)
+                                .await?
+                                .to_string()
                         }
                     };
                     let server = tokens.server().await?.unwrap_or_else(|| "https://HOST:6443".to_owned());
@@ -123,7 +128,11 @@ fn list(tokens: &[ListedToken], output: Output) -> Result<(), Failure> {
 
 fn described(ListedToken { role, description, .. }: &ListedToken) -> String {
     let description = super::table::safe(description);
-    if *role == "server" { format!("(for servers) {description}") } else { description }
+    match *role {
+        "server" => format!("(for servers) {description}"),
+        "witness" => format!("(for witnesses) {description}"),
+        _ => description,
+    }
 }
 
 #[derive(Debug, Args)]

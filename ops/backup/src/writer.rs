@@ -228,7 +228,7 @@ fn snapshot(
     let member = Member::of(store);
     let backups = folder::existing(directory, &member.cluster)?;
     let (lineage, histories) = (lineage(store, &backups)?, History::all(&backups));
-    let servers: Vec<String> = store.members().iter().map(|member| member.id.to_string()).collect();
+    let servers: Vec<String> = store.servers().iter().map(|member| member.id.to_string()).collect();
     // A history that begins with this backup has nothing to replace the others with.
     let is_continued = |own: &&History<'_>| own.rewinds() == lineage.rewinds;
     if let Some(own) = History::own(&histories, &member).filter(is_continued) {

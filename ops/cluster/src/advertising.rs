@@ -1,4 +1,4 @@
-//! Decides which servers are endpoints of the `kubernetes` Service: the voters that respond.
+//! Decides which servers are endpoints of the `kubernetes` Service: the voters that respond, without witnesses.
 //!
 //! The leader hears from every member several times per second. A member that has been silent for 15 seconds, the
 //! lifetime of the lease that upstream's API servers renew, is left out until it responds again. A new leader waits for
@@ -65,13 +65,14 @@ impl Advertising {
         }
     }
 
-    /// Returns the endpoints' addresses: the hosts of the members, since every member also serves the API.
+    /// Returns the endpoints' addresses: the hosts of the members that serve the API.
     pub fn addresses(&self) -> Advertised {
         let advertising = self.clone();
         Arc::new(move || {
             let silent = advertising.silent();
             let members = advertising.store.members().into_iter();
-            let members = members.filter(|member| member.is_voter && !silent.contains(&member.id));
+            let members = members
+                .filter(|member| member.is_voter && !member.is_witness && !silent.contains(&member.id));
             let mut hosts: Vec<IpAddr> =
                 members.filter_map(|member| Some(member.address.parse::<SocketAddr>().ok()?.ip())).collect();
             if hosts.is_empty() {
@@ -131,7 +132,9 @@ impl Advertising {
                 continue;
             };
             let since = *leads_since.get_or_insert_with(Instant::now);
-            let silent = silent_members(&self.store.answered(), since.elapsed());
+            let mut silent = silent_members(&self.store.answered(), since.elapsed());
+            let servers = self.store.servers();
+            silent.retain(|silent| servers.iter().any(|server| server.id == *silent));
             let previous = std::mem::replace(&mut *self.silent(), silent.clone());
             log_changes(previous.symmetric_difference(&silent), &silent);
             api.advertise(&mut seen).await;

@@ -47,7 +47,7 @@ pub fn list(data_dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Fai
             Code::NotFound,
             format!("there are no certificates in {}", data_dir.display()),
         )
-        .fix("run the command on a host with `kontiki server` or `kontiki agent`, or set --data-dir"));
+        .fix("run the command on a host with `kontiki server`, `agent` or `witness`, or set --data-dir"));
     }
     Ok(found)
 }
@@ -106,8 +106,9 @@ pub fn rotate(data_dir: &Path) -> Result<(), Failure> {
 type RenewalTime = fn(&CertificateSummary) -> Timestamp;
 
 /// The folders of a data directory that contain certificates.
-fn folders(data_dir: &Path) -> [(PathBuf, RenewalTime); 2] {
+fn folders(data_dir: &Path) -> [(PathBuf, RenewalTime); 3] {
     [
+        (data_dir.join("witness/pki"), |described| renewal(described.until)),
         (data_dir.join("server/pki"), |described| renewal(described.until)),
         (data_dir.join("agent"), |described| certificate_renewal(described.from, described.until)),
     ]

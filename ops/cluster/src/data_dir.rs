@@ -44,6 +44,11 @@ pub fn unopened(dir: &Path, error: &OpenError) -> Failure {
     match error {
         OpenError::Medium(cause) => explained(dir, "cannot open the store", cause),
         OpenError::Damaged { what } => damaged(dir, what),
+        OpenError::Role { what } => {
+            Failure::new(Code::Conflict, format!("cannot open the store in {}", dir.display()))
+                .why(what)
+                .fix("start it in its own role; to change the role, remove the member and join with an empty directory")
+        }
         OpenError::Replication { .. } => {
             Failure::new(Code::Other, format!("cannot open the store in {}", dir.display()))
                 .why(error)

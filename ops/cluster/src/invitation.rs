@@ -1,4 +1,5 @@
-//! Tokens with which a limited number of servers join within a limited time. Each is exchanged for the join token.
+//! Tokens with which a limited number of servers or witnesses join within a limited time. A server exchanges its token for
+//! the join token, and a witness for a peer certificate.
 //!
 //! A Secret has the limits and counts the uses. It contains no token, but a proof that only a holder of the join token can make.
 //! The right to read or to write Secrets therefore adds no server, and a new join token ends all invitations.
@@ -27,6 +28,10 @@ pub(crate) const TYPE: &str = "kontiki/server-invitation";
 pub(crate) const PREFIX: &str = "kontiki-invitation-";
 /// The key of the Secret, and the annotation of the Lease, with the number of uses so far.
 const USED: &str = "used";
+/// The annotation of the Lease with the holder that has used the token last.
+const CLAIMANT: &str = "claimant";
+/// The value of the key `role` in the Secret of a token for witnesses.
+const WITNESS: &str = "witness";
 /// How often, and after which pause, a seal that does not fit is read again: another server may be between its two writes.
 const READS_MAX: usize = 10;
 const READ_PAUSE: Duration = Duration::from_millis(200);
@@ -37,6 +42,7 @@ pub(crate) struct Invitation {
     pub(crate) uses: usize,
     pub(crate) used: usize,
     pub(crate) description: String,
+    pub(crate) is_for_witness: bool,
 }
 
 /// What proofs are made with.
@@ -67,6 +73,7 @@ impl Invitation {
             // A server of an older version counts in the Secret only.
             used: text(secret, USED)?.parse::<usize>().ok()?.max(counted.unwrap_or(0)),
             description: text(secret, "description").unwrap_or_default(),
+            is_for_witness: text(secret, "role").is_some_and(|role| role == WITNESS),
         })
     }
 
@@ -74,8 +81,10 @@ impl Invitation {
         self.used < self.uses && self.expires.is_none_or(|expires| now < expires)
     }
 
+    /// The role is among them, so that a version without witnesses gives no keys for such a token.
     fn terms(&self) -> String {
-        format!("{} {}", self.uses, self.expires.map_or(0, Timestamp::as_second))
+        let role = if self.is_for_witness { WITNESS } else { "" };
+        format!("{role}{} {}", self.uses, self.expires.map_or(0, Timestamp::as_second))
     }
 }
 
@@ -92,25 +101,37 @@ impl Issuer {
         client: &Client,
         invitation: &Invitation,
     ) -> Result<JoinToken, kube::Error> {
-        let token = self.join.another_sealed();
+        let token = match invitation.is_for_witness {
+            true => self.join.another_for_witness(),
+            false => self.join.another_sealed(),
+        };
         let mut data = json!({
             "uses": invitation.uses.to_string(), USED: "0", "description": invitation.description,
             "proof": self.join.vouch(&token, &invitation.terms()),
         });
+        if invitation.is_for_witness {
+            data["role"] = WITNESS.into();
+        }
         if let Some(expires) = invitation.expires {
             data["expiration"] = json!(expires);
         }
         let metadata = json!({"name": name(&token), "namespace": NAMESPACE});
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": TYPE, "metadata": metadata, "stringData": data});
         let created = client.create(&Resource::of::<Secret>(), (NAMESPACE, "", ""), &secret).await?.metadata;
-        self.count(client, &token, 0, (&created.uid, None)).await.map(|()| token)
+        self.count(client, &token, (0, None), (&created.uid, None)).await.map(|()| token)
     }
 
-    /// Counts one use of a token, if it is valid.
+    /// Counts one use of a token, if it is valid. `claimant` names the only party to which the answer is of use. Its repeated
+    /// request is no further use, so an answer that is lost or late does not end the token.
     ///
     /// # Errors
     /// The API does not answer, or another server has counted a use at the same time. The joining server then asks again.
-    pub(crate) async fn redeem(&self, client: &Client, token: &JoinToken) -> Result<Redemption, kube::Error> {
+    pub(crate) async fn redeem(
+        &self,
+        client: &Client,
+        token: &JoinToken,
+        claimant: Option<&str>,
+    ) -> Result<Redemption, kube::Error> {
         for _ in 0..READS_MAX {
             let secret: Secret = match client.get(&Resource::of::<Secret>(), NAMESPACE, &name(token)).await {
                 Err(error) if runtime::failure::is_not_found(&error) => return Ok(Redemption::Unknown),
@@ -122,14 +143,19 @@ impl Issuer {
             };
             let invitation =
                 Invitation::of(&secret, lease.as_ref()).filter(|found| proves("proof", &found.terms()));
-            let Some(invitation) = invitation else { return Ok(Redemption::Unknown) };
+            let Some(mut invitation) = invitation else { return Ok(Redemption::Unknown) };
+            let last = lease.as_ref().and_then(|lease| lease.annotations.get(CLAIMANT));
+            let is_repeated = last.is_some_and(|last| claimant == Some(last.as_str()));
+            invitation.used = invitation.used.saturating_sub(usize::from(is_repeated));
             if !invitation.is_usable(Timestamp::now()) {
                 return Ok(Redemption::Ended("it has expired or is used up"));
             }
             // A token of an older version gets its Lease with its first use.
             if lease.as_ref().map_or(!token.is_sealed(), |lease| proves("seal", &self.sealed(lease))) {
                 let (used, uid) = (invitation.used + 1, secret.metadata.uid.unwrap_or_default());
-                self.count(client, token, used, (&uid, lease.as_ref())).await?;
+                if !is_repeated {
+                    self.count(client, token, (used, claimant), (&uid, lease.as_ref())).await?;
+                }
                 return Ok(Redemption::Counted { used, uses: invitation.uses });
             }
             tokio::time::sleep(READ_PAUSE).await;
@@ -142,12 +168,15 @@ impl Issuer {
         &self,
         client: &Client,
         token: &JoinToken,
-        used: usize,
+        (used, claimant): (usize, Option<&str>),
         (secret_uid, lease): (&str, Option<&Metadata>),
     ) -> Result<(), kube::Error> {
         let name = name(token);
         let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": name, "uid": secret_uid});
         let mut metadata = json!({"annotations": {USED: used.to_string()}});
+        if let Some(claimant) = claimant {
+            metadata["annotations"][CLAIMANT] = claimant.into();
+        }
         // Without its Lease, a token of an older version would be valid again.
         if token.is_sealed() {
             metadata["ownerReferences"] = json!([owner]);

@@ -8,6 +8,7 @@
 //! | `data_dir`, `inventory` | check the data directory of a server, and repair its files |
 //! | `keys`, `succession`, `renewal`, `certificates` | rotate keys and CAs, and renew and list certificates |
 //! | `peers`, `advertising` | the servers as members of the cluster, and as endpoints of the `kubernetes` Service |
+//! | `witness` | a member that only votes, and the renewal of its certificate by the leader |
 //! | `joining`, `worker` | the two sides of the join of a worker node |
 //! | `tokens`, `server_token`, `invitation` | the tokens with which hosts join |
 //! | `clock`, `skew`, `node_name` | check the clock, the version and the name of a host that joins |
@@ -49,4 +50,5 @@ pub mod status;
 pub mod succession;
 pub mod tokens;
 pub mod transport;
+pub mod witness;
 pub mod worker;

@@ -5,8 +5,9 @@
 //! to admit it. After a restart it continues as the same member.
 
 pub(crate) mod contacts;
+pub(crate) mod enrolment;
 mod events;
-mod join;
+pub(crate) mod join;
 pub(crate) mod links;
 pub(crate) mod members;
 mod moving;
@@ -27,15 +28,16 @@ use command::failure::{Code, Failure, Step};
 use command::private_file::write_private;
 use kontiki_backup::schedule::Backups;
 use raft_store::peers::grpc::{Grpc, PEER_NAME, serve};
-use raft_store::peers::message::{AdmitRequest, Envelope};
-use raft_store::peers::{Begin, Member, PeerReply, PeerRequest, Peering, Transport as _};
-use raft_store::{MemberId, Seams, Store};
+use raft_store::peers::message::Envelope;
+use raft_store::peers::{Begin, Member, PeerReply, Peering, Transport as _, admission};
+use raft_store::{MemberId, Store};
 use runtime::panics::{restarting, retrying};
 use tokio_util::sync::CancellationToken;
 
 use crate::server_token::{self, AcceptedToken};
 
 use contacts::Contacts;
+pub use enrolment::Enrolment;
 pub use join::Join;
 use links::Links;
 pub use members::{ListedMember, Members, Membership, Role};
@@ -76,6 +78,8 @@ pub struct Peers {
     pub(crate) contacts: Arc<Contacts>,
     pub(crate) links: Arc<Links>,
     config: PeersConfig,
+    /// For a witness, the members that it asks for admission.
+    introduced: Option<Vec<Member>>,
 }
 
 impl Peers {
@@ -98,17 +102,45 @@ impl Peers {
         let now = jiff::Timestamp::now();
         let material = PeerMaterial::load_or_create(&dir.join("pki"), PEER_NAME, now)
             .step("cannot prepare the peer certificates")?;
-        let tls = material.client().step("cannot use the peer certificate")?;
         let member = member_id(dir, config.join.is_some())?;
+        Self::new(dir, config, (member, Arc::new(material)))
+    }
+
+    /// The connections of a witness, which has got its number and its certificate from a server.
+    pub(crate) fn of_witness(
+        dir: &Path,
+        config: PeersConfig,
+        identity: (MemberId, Arc<PeerMaterial>),
+        introduced: Vec<Member>,
+    ) -> Result<Self, Failure> {
+        Ok(Self { introduced: Some(introduced), ..Self::new(dir, config, identity)? })
+    }
+
+    fn new(
+        dir: &Path,
+        config: PeersConfig,
+        (member, material): (MemberId, Arc<PeerMaterial>),
+    ) -> Result<Self, Failure> {
+        let tls = material.client().step("cannot use the peer certificate")?;
         Ok(Self {
             dir: dir.to_owned(),
             member,
             transport: Arc::new(Grpc::new(tls.clone())),
             links: Arc::new(Links::new(Grpc::new(tls), material.cluster(), member)),
-            material: Arc::new(material),
+            material,
             contacts: Arc::default(),
             config,
+            introduced: None,
         })
+    }
+
+    fn is_witness(&self) -> bool {
+        self.introduced.is_some()
+    }
+
+    /// The word for this member in messages.
+    fn noun(&self) -> &'static str {
+        if self.is_witness() { "witness" } else { "server" }
     }
 
     /// The certificates for the connections to other servers.
@@ -147,7 +179,12 @@ impl Peers {
             cluster: self.material.cluster().into(),
             address: self.config.address.to_string().into(),
             transport: self.transport.clone(),
-            begin: if self.config.join.is_some() { Begin::Join } else { Begin::NewCluster },
+            begin: if self.config.join.is_some() || self.is_witness() {
+                Begin::Join
+            } else {
+                Begin::NewCluster
+            },
+            is_witness: self.is_witness(),
         }
     }
 
@@ -171,6 +208,10 @@ impl Peers {
         });
         let logging = retrying("peer-events", move || events::log(logged.clone()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(logging));
+        // Only the pages and the status of a server use the contacts.
+        if self.is_witness() {
+            return Ok(());
+        }
         let (contacts, store) = (self.contacts.clone(), store.clone());
         let asking = async move { retrying("peer-contacts", || contacts.keep(&store)).await };
         tokio::spawn(stop.clone().run_until_cancelled_owned(asking));
@@ -194,16 +235,18 @@ impl Peers {
             }
             tokio::time::sleep(CONTACT_PAUSE).await;
         }
-        let Some(join) = &self.config.join else { return Ok(()) };
         let is_voter = || store.members().iter().any(|member| member.id == self.member && member.is_voter);
-        if is_voter() {
+        if is_voter() || (self.config.join.is_none() && !self.is_witness()) {
             return Ok(());
         }
         // Only a server that already was a member knows the others.
         if !store.members().is_empty() && store.is_removed().await {
             return Err(self.removed());
         }
-        let mut known = join.members(&self.dir).await?;
+        let mut known = match &self.config.join {
+            Some(join) => join.members(&self.dir).await?,
+            None => self.introduced.clone().unwrap_or_default(),
+        };
         let deadline = tokio::time::Instant::now() + ADMISSION_MAX;
         let mut reason = "the cluster has no voter with an address".to_owned();
         while tokio::time::Instant::now() < deadline {
@@ -211,7 +254,7 @@ impl Peers {
                 match self.ask(&known[index]).await {
                     AdmissionResult::Admitted => return Ok(()),
                     AdmissionResult::Never(why) => {
-                        return Err(not_admitted(Code::Conflict, &why).fix(self.advice(&known)));
+                        return Err(self.not_admitted(Code::Conflict, &why).fix(self.advice(&known)));
                     }
                     AdmissionResult::Elsewhere(leader) => {
                         if !known.iter().any(|member| member.address == leader.address) {
@@ -224,21 +267,26 @@ impl Peers {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Err(not_admitted(Code::TimedOut, &reason).fix("check the log of the server named with --join"))
+        let fix = "check the log of the server named with --join, and that each host reaches the peer port of each other";
+        Err(self.not_admitted(Code::TimedOut, &reason).fix(fix))
+    }
+
+    fn not_admitted(&self, code: Code, why: &str) -> Failure {
+        Failure::new(code, format!("the cluster does not admit this {}", self.noun())).why(why)
     }
 
     /// What to do after the cluster has refused this server. `known` are its members.
     fn advice(&self, known: &[Member]) -> String {
         let address = self.config.address.to_string();
-        let clean = format!("rm -r {}", self.dir.display());
+        let (clean, noun) = (format!("rm -r {}", self.dir.display()), self.noun());
         match known.iter().find(|member| member.address == address && member.id != self.member.0) {
             Some(Member { id, .. }) => format!(
-                "if this host was server {id} and has lost its data, run `kontiki member remove {id}` on another server, and \
+                "if this host was {noun} {id} and has lost its data, run `kontiki member remove {id}` on another server, and \
                  start this one again\notherwise choose another --advertise-address or --peer-port"
             ),
             None => format!(
-                "compare the address and the version of this server with `kontiki member list` on another one; to join as a \
-                 new server: {clean}"
+                "compare the address and the version of this {noun} with `kontiki member list` on another one; to join as a \
+                 new {noun}: {clean}"
             ),
         }
     }
@@ -278,19 +326,24 @@ impl Peers {
     }
 
     fn removed(&self) -> Failure {
-        Failure::new(Code::Conflict, format!("server {} was removed from the cluster", self.member))
+        Failure::new(Code::Conflict, format!("{} {} was removed from the cluster", self.noun(), self.member))
             .why("`kontiki member remove` or `member replace` has removed it, so it has no vote and receives no data")
             .fix(format!(
-                "to add it as a new server, delete its data and join again: rm -r {}",
+                "to add it as a new {}, delete its data and join again: rm -r {}",
+                self.noun(),
                 self.dir.display()
             ))
     }
 
     async fn ask(&self, member: &Member) -> AdmissionResult {
         let envelope = Envelope { cluster: self.material.cluster(), from: self.member.0, to: member.id };
-        let newcomer = Member { id: self.member.0, address: self.config.address.to_string() };
-        let request = AdmitRequest { envelope: Some(envelope), member: Some(newcomer) };
-        let calling = self.transport.call(MemberId(member.id), &member.address, PeerRequest::Admit(request));
+        let newcomer = Member {
+            id: self.member.0,
+            address: self.config.address.to_string(),
+            is_witness: self.is_witness(),
+        };
+        let calling =
+            self.transport.call(MemberId(member.id), &member.address, admission(envelope, newcomer));
         match tokio::time::timeout(ATTEMPT_MAX, calling).await {
             Ok(Ok(PeerReply::Admit(reply))) if reply.admitted => AdmissionResult::Admitted,
             Ok(Ok(PeerReply::Admit(reply))) if !reply.refused.is_empty() => {
@@ -336,10 +389,6 @@ enum AdmissionResult {
     Unanswered(String),
 }
 
-fn not_admitted(code: Code, why: &str) -> Failure {
-    Failure::new(code, "the cluster does not admit this server").why(why)
-}
-
 /// This server's number, which never changes. The inventory of the data directory has checked the file.
 fn member_id(dir: &Path, joins: bool) -> Result<MemberId, Failure> {
     let path = dir.join(MEMBER);
@@ -349,9 +398,8 @@ fn member_id(dir: &Path, joins: bool) -> Result<MemberId, Failure> {
                 .why(error)
                 .fix("write the id into it that `kontiki member list` shows for this server")
         }),
-        // An even number, so that it differs from that of the founder.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Ok(if joins { MemberId((Seams::system().random.next() >> 1) << 1) } else { FOUNDER })
+            Ok(if joins { join::new_id() } else { FOUNDER })
         }
         Err(error) => Err(error).step(&format!("cannot read {}", path.display())),
     }

@@ -38,15 +38,20 @@ impl AcceptedToken {
         self.current().is(shown)
     }
 
-    /// Counts one use of a token from `kontiki token create --role server`, if it is valid. `dir` is the data directory.
+    /// Counts one use of a token from `kontiki token create`, if it is valid. `dir` is the data directory.
     ///
     /// # Errors
     /// That is not known yet.
-    pub(crate) async fn redeem(&self, token: JoinToken, dir: &Path) -> Result<Redemption, String> {
+    pub(crate) async fn redeem(
+        &self,
+        token: JoinToken,
+        claimant: Option<String>,
+        dir: &Path,
+    ) -> Result<Redemption, String> {
         let client = self.client.get().ok_or("the server is starting")?.clone();
         let issuer = Issuer::read(self.current(), dir).map_err(|error| error.to_string())?;
         // A client that disconnects between the two writes would end the token.
-        let redeemed = tokio::spawn(async move { issuer.redeem(&client, &token).await });
+        let redeemed = tokio::spawn(async move { issuer.redeem(&client, &token, claimant.as_deref()).await });
         redeemed.await.map_err(|error| error.to_string())?.map_err(|error| runtime::failure::message(&error))
     }
 

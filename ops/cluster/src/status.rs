@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `catalog`, `finding`, `advice` | the names of findings, and their form |
 //! | `report`, `facts`, `metrics`, `cached` | collect the facts, and turn them into the status and the metrics |
-//! | `own`, `summary` | run the checks of one server, and carry their results to the others |
+//! | `own`, `witness`, `summary` | run the checks of one server or witness, and carry their results to the others |
 //! | `storage`, `disks`, `backups`, `keys`, `process` | these checks |
 //! | `servers` | compares the servers: reachability, links, clocks and versions |
 //! | `served`, `content` | check nodes, volumes, what the cluster serves, and what users write |
@@ -29,6 +29,7 @@ mod served;
 mod servers;
 mod storage;
 mod summary;
+mod witness;
 
 pub use advice::{LOG, RECOVER, RENEW, RESTART};
 pub use catalog::{Health, Name, Severity};
@@ -36,3 +37,4 @@ pub use finding::Finding;
 pub use own::ServerParts;
 pub use report::Reporter;
 pub use served::age;
+pub(crate) use witness::WitnessChecks;

@@ -1,5 +1,5 @@
 //! The tokens with which worker nodes join, as the administrator of a server manages them. Each is a bootstrap token in a
-//! Secret. Those for servers are invitations.
+//! Secret. Those for servers and witnesses are invitations.
 //!
 //! Upstream: `k8s.io/cluster-bootstrap/token/api`.
 
@@ -39,6 +39,15 @@ pub struct Tokens {
     source: Source,
 }
 
+/// What the holder of an invitation joins as.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Invitee {
+    /// It gets all keys of the cluster.
+    Server,
+    /// It gets a peer certificate.
+    Witness,
+}
+
 /// What new tokens are made from.
 enum Source {
     /// The token of the servers, which contains the one in the file agent-token, and the data directory of a server.
@@ -53,7 +62,7 @@ enum Source {
 pub struct ListedToken {
     /// The public part of the token.
     pub id: String,
-    /// `agent` or `server`.
+    /// `agent`, `server` or `witness`.
     pub role: &'static str,
     /// When the token expires, if it does.
     pub expires: Option<String>,
@@ -130,19 +139,25 @@ impl Tokens {
         Ok(token)
     }
 
-    /// Like [`Self::create`], for servers.
+    /// Like [`Self::create`], for servers or witnesses.
     ///
     /// # Errors
     /// The server does not answer or refuses the request.
     pub async fn invite(
         &self,
+        invitee: Invitee,
         lifetime: Option<SignedDuration>,
         uses: u32,
         description: &str,
     ) -> Result<JoinToken, Failure> {
         let expires = lifetime.map(|lifetime| Timestamp::now() + lifetime);
-        let invitation =
-            Invitation { expires, uses: uses as usize, used: 0, description: description.to_owned() };
+        let invitation = Invitation {
+            expires,
+            uses: uses as usize,
+            used: 0,
+            description: description.to_owned(),
+            is_for_witness: invitee == Invitee::Witness,
+        };
         let (join, dir) = self.files()?;
         let issuer = Issuer::read(join.clone(), dir).step("cannot read the peer CA")?;
         issuer.invite(&self.client, &invitation).await.map_err(|error| refused("create the token", &error))
@@ -214,7 +229,7 @@ impl Tokens {
             let invitation = Invitation::of(secret, leases.get(secret.metadata.name.as_ref()?))?;
             Some(ListedToken {
                 id: secret.metadata.name.as_ref()?.strip_prefix(invitation::PREFIX)?.to_owned(),
-                role: "server",
+                role: if invitation.is_for_witness { "witness" } else { "server" },
                 expires: invitation.expires.map(|time| format!("{time:.0}")),
                 usable: invitation.is_usable(Timestamp::now()),
                 uses: Some(invitation.uses),
@@ -300,9 +315,9 @@ impl Tokens {
             return Err(Failure::new(Code::NotFound, format!("no such token: {id}"))
                 .fix("list the tokens with: kontiki token list"));
         };
-        let prefix = if known.role == "server" { invitation::PREFIX } else { SECRET_PREFIX };
+        let prefix = if known.role != "agent" { invitation::PREFIX } else { SECRET_PREFIX };
         let (name, secrets) = (format!("{prefix}{id}"), Resource::of::<Secret>());
-        if known.role == "server" {
+        if known.role != "agent" {
             // Any write breaks the seal, so the token stays revoked if its Secret is restored.
             let patch = json!({"metadata": {"annotations": {"revoked": Timestamp::now()}}});
             let broken = self.client.patch(&LEASES, (NAMESPACE, &name, ""), PatchKind::Merge, &patch).await;

@@ -55,7 +55,7 @@ impl IntendedUse {
     /// # Errors
     /// A port is no number, or the address of the server to join is not valid.
     pub fn new(role: Role, value: impl Fn(&str) -> Option<String>) -> Result<Self, Failure> {
-        let has_node = role == Role::Agent || value("no-agent").as_deref() != Some("true");
+        let has_node = role.has_node(value("no-agent").as_deref());
         let port = |name: &str, default: u16| match value(name) {
             Some(port) => port.parse().step(&format!("cannot use --{name} {port}")),
             None => Ok(default),
@@ -63,6 +63,8 @@ impl IntendedUse {
         let mut ports = Vec::new();
         if role == Role::Server {
             ports.push((port("port", 6443)?, Some("--port")));
+        }
+        if role != Role::Agent {
             ports.push((port("peer-port", 6444)?, Some("--peer-port")));
         }
         if has_node {
@@ -173,6 +175,8 @@ mod tests {
         let agent = [("join", "https://10.0.0.11"), ("data-dir", "/no/such/directory")];
         let agent = wanted(Role::Agent, &agent).expect("valid");
         assert_eq!((ports(&agent), agent.join.as_deref()), (vec![10_250, 10_053], Some("10.0.0.11:6443")));
+        let witness = wanted(Role::Witness, &[]).expect("valid");
+        assert_eq!((ports(&witness), witness.has_node), (vec![6444], false));
         assert!(wanted(Role::Server, &[("port", "x")]).is_err());
     }
 

@@ -17,7 +17,7 @@ use command::progress::Progress;
 use command::shell;
 use kontiki_cluster::config::files::Settings;
 use kontiki_cluster::peers::Members;
-use kontiki_cluster::worker;
+use kontiki_cluster::{witness, worker};
 
 use crate::check::IntendedUse;
 use crate::files::{BINARY, CONFIG, TOKEN, UNIT, replace};
@@ -75,7 +75,7 @@ impl Installation {
         // An invalid configuration is reported by the check and by the start, and `force` replaces it.
         let settings = Settings::read(None).unwrap_or_default();
         let value = |name: &str| effective(configuration, &settings, name);
-        let has_node = role == Role::Agent || value("no-agent").as_deref() != Some("true");
+        let has_node = role.has_node(value("no-agent").as_deref());
         let choice = RuntimeChoice::of_host(has_node, value("runtime-endpoint").as_deref());
         // Before the other unit, so that an interrupted installation makes the same choice again.
         if choice == RuntimeChoice::Own {
@@ -153,7 +153,7 @@ pub fn start(role: Role, progress: &Progress) -> Result<String, Failure> {
     };
     let data = PathBuf::from(value("data-dir", "/var/lib/kontiki"));
     shell::run("systemctl daemon-reload")?;
-    let has_node = role == Role::Agent || value("no-agent", "false") != "true";
+    let has_node = role.has_node(Some(&value("no-agent", "false")));
     // A server without the program serves the API, and the check has said so.
     if has_node
         && own_runtime::is_used(Path::new(&value("runtime-endpoint", own_runtime::default_socket())))
@@ -165,6 +165,9 @@ pub fn start(role: Role, progress: &Progress) -> Result<String, Failure> {
     }
     let running = progress.step("starting the service kontiki");
     shell::run("systemctl enable kontiki")?;
+    let ready = data.join(witness::FOLDER).join(witness::READY);
+    // Only a witness has it, and one that has crashed leaves it.
+    let _ = std::fs::remove_file(&ready);
     shell::run("systemctl restart kontiki")?;
     let result = match role {
         Role::Server => {
@@ -179,6 +182,9 @@ pub fn start(role: Role, progress: &Progress) -> Result<String, Failure> {
                 Ok(format!("export KUBECONFIG={}", kubeconfig.display()))
             })
         }
+        Role::Witness => wait("the witness does not get a vote", || {
+            Ok(std::fs::read_to_string(&ready).step("it has not been admitted")?.trim_end().to_owned())
+        }),
         Role::Agent => joined(&data.join("agent"), value("cni", "builtin") != "none"),
     };
     match result {

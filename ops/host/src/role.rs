@@ -1,4 +1,4 @@
-//! What an installation runs: a server or a worker node. A host has one of them, because a server can be a worker node too.
+//! What an installation runs: a server, a worker node or a witness. A host has one of them, because a server can be a worker node too.
 
 use std::fmt;
 
@@ -10,6 +10,7 @@ use crate::files::UNIT;
 const SERVER_UNIT: &str = include_str!("../../../examples/service/kontiki.service");
 const SERVER_START: &str = "kontiki server";
 const AGENT_START: &str = "kontiki agent";
+const WITNESS_START: &str = "kontiki witness";
 
 /// The command that the service runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -19,13 +20,27 @@ pub enum Role {
     Server,
     /// A worker node without a server.
     Agent,
+    /// A third vote for two servers, without API, pods and keys.
+    Witness,
 }
 
 impl Role {
     /// The role of the installation on this host, if there is one.
     pub fn installed() -> Option<Self> {
         let unit = std::fs::read_to_string(UNIT).ok()?;
-        Some(if unit.contains(AGENT_START) { Self::Agent } else { Self::Server })
+        let others = [(AGENT_START, Self::Agent), (WITNESS_START, Self::Witness)];
+        Some(
+            others.into_iter().find(|(start, _)| unit.contains(start)).map_or(Self::Server, |(_, role)| role),
+        )
+    }
+
+    /// Whether pods run on the host, with this value of the setting `no-agent`.
+    pub(crate) fn has_node(self, no_agent: Option<&str>) -> bool {
+        match self {
+            Self::Server => no_agent != Some("true"),
+            Self::Agent => true,
+            Self::Witness => false,
+        }
     }
 
     /// The text of the unit.
@@ -35,6 +50,10 @@ impl Role {
             Self::Agent => SERVER_UNIT
                 .replace(SERVER_START, AGENT_START)
                 .replace("a Kubernetes server", "a Kubernetes node"),
+            Self::Witness => SERVER_UNIT
+                .replace(SERVER_START, WITNESS_START)
+                .replace("a Kubernetes server", "a witness of a Kubernetes cluster")
+                .replace("Delegate=yes\n", ""),
         }
     }
 
@@ -45,7 +64,10 @@ impl Role {
                 Code::Conflict,
                 format!("`kontiki {installed}` is already installed on this host"),
             )
-            .why("a server is a worker node too, and a host has only one node")
+            .why(match self == Self::Witness || installed == Self::Witness {
+                true => "a witness needs a host of its own",
+                false => "a server is a worker node too, and a host has only one node",
+            })
             .fix("to replace it, remove it from its cluster, and run: kontiki uninstall")),
         }
     }
@@ -57,6 +79,7 @@ impl fmt::Display for Role {
         f.write_str(match self {
             Self::Server => "server",
             Self::Agent => "agent",
+            Self::Witness => "witness",
         })
     }
 }
@@ -73,5 +96,6 @@ mod tests {
         };
         assert_eq!(start(Role::Server).as_deref(), Some("ExecStart=/usr/local/bin/kontiki server"));
         assert_eq!(start(Role::Agent).as_deref(), Some("ExecStart=/usr/local/bin/kontiki agent"));
+        assert_eq!(start(Role::Witness).as_deref(), Some("ExecStart=/usr/local/bin/kontiki witness"));
     }
 }

@@ -90,7 +90,7 @@ impl Facts {
             Some(0) => Finding::warn(
                 "servers",
                 "the API pauses while a server restarts",
-                "use three servers; pods keep running anyway",
+                "use three servers, or two and a witness; pods keep running anyway",
             ),
             _ => Finding::ok("servers", format!("all {} servers answer", self.servers.members.len())),
         }
@@ -172,7 +172,7 @@ impl Facts {
     /// The leader comes last, so that the leadership changes once.
     fn steps(&self) -> Vec<String> {
         let mut servers: Vec<&ListedMember> = self.servers.members.iter().collect();
-        servers.sort_by_key(|server| (server.role == Role::Leader, &server.address));
+        servers.sort_by_key(|server| (server.role == Role::Leader, !server.is_witness, &server.address));
         let server = |server: &&ListedMember| {
             let version = match &server.version {
                 Some(version) => version,
@@ -180,7 +180,8 @@ impl Facts {
                 None => "an earlier version",
             };
             format!(
-                "server {} ({version}): replace the binary, restart it, wait until `kontiki status` is healthy or unknown",
+                "{} {} ({version}): replace the binary, restart it, wait until `kontiki status` is healthy or unknown",
+                server.noun(),
                 server
                     .name
                     .as_ref()

@@ -21,6 +21,8 @@ pub enum Role {
     Server,
     /// A worker node.
     Agent,
+    /// A third vote, without a node.
+    Witness,
 }
 
 /// The names of one host of a local cluster.
@@ -38,6 +40,9 @@ pub struct Host {
 /// Highest number of hosts of each role. The addresses of agents begin after those of servers.
 pub(crate) const SERVERS_MAX: u8 = 7;
 pub(crate) const AGENTS_MAX: u8 = 100;
+/// The second one replaces the first.
+pub(crate) const WITNESSES_MAX: u8 = 2;
+const FIRST_WITNESS: u8 = 21;
 const FIRST_AGENT: u8 = 101;
 
 impl Cluster {
@@ -76,13 +81,18 @@ impl Cluster {
         let (word, first) = match role {
             Role::Server => ("server", 1),
             Role::Agent => ("agent", FIRST_AGENT),
+            Role::Witness => ("witness", FIRST_WITNESS),
         };
         Host { name: format!("{word}-{index}"), role, cluster: self.clone(), number: first + index }
     }
 
     /// The host with this name, whether it exists or not.
     pub fn named(&self, name: &str) -> Option<Host> {
-        let roles = [("server-", Role::Server, SERVERS_MAX), ("agent-", Role::Agent, AGENTS_MAX)];
+        let roles = [
+            ("server-", Role::Server, SERVERS_MAX),
+            ("agent-", Role::Agent, AGENTS_MAX),
+            ("witness-", Role::Witness, WITNESSES_MAX),
+        ];
         let (index, role, max) = roles.into_iter().find_map(|(prefix, role, max)| {
             Some((name.strip_prefix(prefix)?.parse::<u8>().ok()?, role, max))
         })?;
@@ -101,6 +111,11 @@ impl Cluster {
 }
 
 impl Host {
+    /// Whether the host runs pods.
+    pub fn has_node(&self) -> bool {
+        self.role != Role::Witness
+    }
+
     /// The directory for all files of this host.
     pub fn dir(&self) -> PathBuf {
         self.cluster.root.join(&self.name)
@@ -206,6 +221,7 @@ mod tests {
             ("server-2", Some("172.30.0.3")),
             ("agent-0", Some("172.30.0.101")),
             ("agent-99", Some("172.30.0.200")),
+            ("witness-0", Some("172.30.0.21")),
             ("agent-100", None),
             ("agent-00", None),
             ("server-9", None),

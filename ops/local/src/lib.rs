@@ -209,7 +209,8 @@ pub fn load_images(name: &str, images: &[String], progress: &Progress) -> Result
 }
 
 fn load(cluster: &Cluster, given: &[String], progress: &Progress) -> Result<(), Failure> {
-    let hosts = hosts(cluster);
+    let mut hosts = hosts(cluster);
+    hosts.retain(layout::Host::has_node);
     for from in given {
         let shown = match from.as_str() {
             "-" => "from standard input",

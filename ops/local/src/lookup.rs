@@ -89,6 +89,11 @@ impl ExistingCluster {
         about(&format!("restart {host}"), self.name())
     }
 
+    /// The command that adds a host with a role.
+    pub fn addition(&self, role: &str) -> String {
+        about(&format!("node add --role {role}"), self.name())
+    }
+
     /// The command that shows the log.
     pub fn logs(&self) -> String {
         about("logs", self.name())

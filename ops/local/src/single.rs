@@ -14,7 +14,7 @@ use crate::clusters::{
     DEFAULT_NAME, ORDERLY_STOP_MAX, STOP_MAX, about, existing, hosts, need_root, running, stop_processes,
 };
 use crate::host::API_PORT;
-use crate::layout::{AGENTS_MAX, Host, Role, SERVERS_MAX};
+use crate::layout::{AGENTS_MAX, Host, Role, SERVERS_MAX, WITNESSES_MAX};
 use crate::start::Start;
 use crate::{caller, cgroup, drain, images, network, outside};
 
@@ -48,6 +48,8 @@ pub enum NewRole {
     Agent,
     /// A control-plane replica and a worker node.
     Server,
+    /// A third vote for two servers.
+    Witness,
 }
 
 impl OneHost {
@@ -108,7 +110,7 @@ impl FaultScope {
     /// There is no such host, its pods do not end, or it does not become Ready.
     pub fn restart(&self, timeout: u64, progress: &Progress) -> Result<(), Failure> {
         let host = self.host.find()?;
-        let moves = self.containers && running(&host).is_some();
+        let moves = self.containers && host.has_node() && running(&host).is_some();
         if moves {
             moved(&host, progress)?;
         }
@@ -160,19 +162,23 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &Progress) -> Resu
     let cluster = existing(name)?;
     need_root("it creates namespaces, mounts and cgroups")?;
     let known = hosts(&cluster);
-    let Some(running) = known.iter().find(|host| running(host).is_some()) else {
+    let Some(running) = known.iter().find(|host| host.has_node() && running(host).is_some()) else {
         return Err(Failure::new(Code::Conflict, format!("cluster {name} does not run"))
             .fix(format!("start it first: {}", crate::clusters::start(name))));
     };
     let (role, max) = match role {
         NewRole::Agent => (Role::Agent, AGENTS_MAX),
         NewRole::Server => (Role::Server, SERVERS_MAX),
+        NewRole::Witness => (Role::Witness, WITNESSES_MAX),
     };
     let mut free = (0..max).map(|index| cluster.host(role, index));
     let host = free.find(|host| known.iter().all(|known| known.name != host.name)).ok_or_else(|| {
         Failure::new(Code::Conflict, format!("cluster {name} has {max} hosts of this kind already"))
     })?;
     Start::again(name, timeout).start(&cluster, &[&host], progress)?;
+    if !host.has_node() {
+        return Ok(());
+    }
     let step = progress.step("images");
     let count = images::copy_all(running, &host)?;
     step.done(&format!("{count} images copied from {} to {}", running.name, host.name));
@@ -194,16 +200,18 @@ pub fn remove(host: &OneHost, progress: &Progress) -> Result<(), Failure> {
                 caller::command(&format!("local delete {}", cluster.name))
             )));
     }
-    if running(&host).is_some() {
+    if host.has_node() && running(&host).is_some() {
         moved(&host, progress)?;
     }
     let step = progress.step("removing");
-    if host.role == Role::Server {
+    if host.role != Role::Agent {
         leave(&host)?;
     }
     stop_processes(std::slice::from_ref(&host), STOP_MAX);
     cgroup::remove(&host.cgroup())?;
-    drain::forget(&host)?;
+    if host.has_node() {
+        drain::forget(&host)?;
+    }
     outside::disconnect_host(&host);
     network::remove_host(&host);
     std::fs::remove_dir_all(host.dir()).step("cannot delete the host's directory")?;
@@ -211,7 +219,7 @@ pub fn remove(host: &OneHost, progress: &Progress) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Removes a server from the members of its cluster.
+/// Removes a server or a witness from the members of its cluster.
 fn leave(host: &Host) -> Result<(), Failure> {
     let cluster = host.cluster();
     let settings = crate::settings::Settings::read(cluster)?;

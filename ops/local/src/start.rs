@@ -30,6 +30,9 @@ pub struct Create {
     /// Number of additional worker nodes (0). An existing cluster gets the hosts that it lacks.
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=i64::from(AGENTS_MAX)))]
     agents: Option<u8>,
+    /// Add a witness, so that two servers tolerate the loss of one.
+    #[arg(long)]
+    witness: bool,
     /// Image to load when the hosts run, as in `local image load`. May be given more than once.
     #[arg(long = "image")]
     images: Vec<String>,
@@ -148,6 +151,9 @@ impl Create {
             let new = new.filter(|host| hosts.iter().all(|known| known.name != host.name)).take(missing);
             let new: Vec<Host> = new.collect();
             hosts.extend(new);
+        }
+        if self.witness && hosts.iter().all(Host::has_node) {
+            hosts.push(cluster.host(Role::Witness, 0));
         }
         hosts.sort_by_key(|host| (host.role, host.address()));
         Ok(hosts)
@@ -323,7 +329,8 @@ impl StartingHost<'_> {
             }
         }
         step.failed();
-        Err(Failure::new(Code::Other, format!("{} exited before its node was Ready", host.name)))
+        let awaited = if host.has_node() { "its node was Ready" } else { "it had a vote" };
+        Err(Failure::new(Code::Other, format!("{} exited before {awaited}", host.name)))
     }
 }
 

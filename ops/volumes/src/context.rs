@@ -98,10 +98,10 @@ impl Context {
         listed.unwrap_or_else(|| Server { name: id.clone(), id, node: None, is_live: true })
     }
 
-    /// All members, with this one.
+    /// All servers, with this one.
     pub fn servers(&self) -> Vec<Server> {
         let own = self.store.own_member().map(|member| member.id);
-        let members = self.store.members().into_iter();
+        let members = self.store.servers().into_iter();
         let members = members.map(|member| (member.id, Some(member.id) == own || (self.is_live)(member.id)));
         named(members, &self.state().object("configmaps", "kube-system", SERVERS).unwrap_or_default())
     }

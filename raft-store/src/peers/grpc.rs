@@ -6,6 +6,7 @@
 
 mod chunks;
 mod client;
+mod rights;
 mod server;
 mod streams;
 #[cfg(test)]
@@ -18,6 +19,9 @@ pub use server::serve;
 
 /// The name in every member's certificate.
 pub const PEER_NAME: &str = "peer.kontiki";
+
+/// A further name in the certificate of a witness, which limits its requests.
+pub const WITNESS_NAME: &str = "witness.kontiki";
 
 /// Maximum size of a message: log entries of 32 MiB and the overhead.
 const MESSAGE_BYTES_MAX: usize = 40 << 20;

@@ -124,7 +124,7 @@ pub(super) async fn describe_schedule(
     if (every.is_some() || !coverage.included.is_empty()) && !is_shared(dir) {
         let is_here = connection.is_on_server()? || connection.local()?.is_some();
         let is_remote = is_here && !Destination::new(dir).is_on_this_host().await;
-        lines.extend((!is_remote).then_some(match connection.members()?.list().await?.members.len() {
+        lines.extend((!is_remote).then_some(match connection.members()?.list().await?.members.iter().filter(|one| !one.is_witness).count() {
             1 => "warning: a directory on the only server does not protect the volumes of that host against its loss; use a bucket or a network file system",
             _ => "each volume is in the directory of one server, on another host than the volume",
         }.to_owned()));

@@ -1,6 +1,6 @@
 //! `kontiki local host`: the process of one host of a local cluster. It starts in the host's PID namespace and enters the others.
-//! Then it runs a server with a worker node, or a worker node alone. A process can enter a mount namespace only while it has a
-//! single thread.
+//! Then it runs a server with a worker node, a worker node alone, or a witness. A process can enter a mount namespace only
+//! while it has a single thread.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::Duration;
@@ -8,23 +8,28 @@ use std::time::Duration;
 use clap::Args;
 use command::failure::{Code, Failure, Step};
 use command::process::run;
+use kontiki_cluster::administration::Administration;
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
 use kontiki_cluster::config::features::{Feature, Features};
 use kontiki_cluster::config::ranges::Ranges;
 use kontiki_cluster::keys::sealing::KmsEndpoint;
-use kontiki_cluster::peers::{Join, PeersConfig};
+use kontiki_cluster::peers::{Enrolment, Join, PeersConfig, server_of};
+use kontiki_cluster::tokens::{Invitee, Tokens};
+use kontiki_cluster::witness::{self, WitnessConfig};
 use kontiki_cluster::worker::JoinTarget;
 use kontiki_local::clusters::{about, existing, hosts};
 use kontiki_local::host::{API_PORT, Milestone, ONLY_PODS, admitting, done, enter, ready, report};
 use kontiki_local::layout::{Cluster, Host, Role};
 use kontiki_local::settings::{Cni, Settings};
-use kontiki_local::{containerd, names, processes, sources};
+use kontiki_local::{ExistingCluster, containerd, names, processes, sources};
 use nodeagent::Kubelet;
 
 use crate::compose::{self, Node, scheduler};
 
 /// Port for connections between the servers of a cluster.
 const PEER_PORT: u16 = 6444;
+/// The pause of a new witness while the first server starts.
+const INVITATION_PAUSE: Duration = Duration::from_millis(100);
 
 /// Flags of the hidden command `kontiki local host`.
 #[derive(Debug, Args)]
@@ -75,6 +80,7 @@ impl HostProcess {
         let result = match host.role {
             Role::Server => self.serve(&cluster, &host),
             Role::Agent => self.serve_agent(&cluster, &host),
+            Role::Witness => self.serve_witness(&cluster, &host),
         };
         if let Err(failure) = &result {
             report(&Milestone::Failed(failure.clone()));
@@ -110,7 +116,7 @@ impl HostProcess {
         let shared = settings.mounts.iter().map(|mount| mount.target.clone()).collect();
         command::machine::remember(cluster.dir(), shared)
             .step("cannot open the root directory of the machine")?;
-        enter(host, &settings)?;
+        enter(host)?;
         // The API does not need containerd, and the node agent waits for it.
         let runtime = std::thread::spawn({
             let host = host.clone();
@@ -171,7 +177,7 @@ impl HostProcess {
     fn serve_agent(self, cluster: &Cluster, host: &Host) -> Result<(), Failure> {
         let settings = Settings::read(cluster)?;
         let machine = names::Machine::current()?;
-        enter(host, &settings)?;
+        enter(host)?;
         containerd::keep_running(host)?;
         let (server, token) = admitting(host, "agent-token")?;
         let config = compose::AgentConfig {
@@ -190,6 +196,45 @@ impl HostProcess {
             agent.until_stopped().await
         })
     }
+
+    fn serve_witness(self, cluster: &Cluster, host: &Host) -> Result<(), Failure> {
+        let settings = Settings::read(cluster)?;
+        enter(host)?;
+        let (dir, address) =
+            (host.dir().join(witness::FOLDER), host.address_in(settings.ip_family.families()[0]));
+        let enrolment = match witness::is_enrolled(&dir) {
+            true => None,
+            false => Some(enrolment(host, Duration::from_secs(self.timeout))?),
+        };
+        let listener = listen(address, PEER_PORT).step("cannot listen on the peer port inside the host")?;
+        let (name, address) = (host.name.clone(), (address, PEER_PORT).into());
+        run(compose::witness::run(WitnessConfig { dir, name, listener, address, enrolment }, |_| {
+            done("node", &format!("{} has a vote", host.name));
+            Ok(())
+        }))
+    }
+}
+
+/// Creates the token of a new witness with the files of a server, as soon as that one answers.
+fn enrolment(host: &Host, timeout: Duration) -> Result<Enrolment, Failure> {
+    let (url, _) = admitting(host, "join-token")?;
+    let dir = ExistingCluster::named(&host.cluster().name)?.server_dir().join("server");
+    let invite = async || {
+        let client = runtime::Client::new(Administration::read(&dir, vec![server_of(&url)?])?.client());
+        let lifetime = Some(jiff::SignedDuration::from_hours(1));
+        Tokens::at(client, &dir)?.invite(Invitee::Witness, lifetime, 1, &host.name).await
+    };
+    run(async {
+        let deadline = tokio::time::Instant::now() + timeout;
+        loop {
+            match invite().await {
+                Err(_) if tokio::time::Instant::now() < deadline => {
+                    tokio::time::sleep(INVITATION_PAUSE).await;
+                }
+                token => return Enrolment::new(&url, &token?.to_string()),
+            }
+        }
+    })
 }
 
 /// A copy has the ranges of its original in its data directory.

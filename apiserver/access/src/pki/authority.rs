@@ -183,20 +183,44 @@ impl Authority {
         now: Timestamp,
     ) -> Result<IssuedCertificate, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let mut params = params(name, organization, now, LEAF_DAYS);
-        // States explicitly that this is not an authority. Otherwise rcgen does not write the subject key identifier.
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
-        params.extended_key_usages = match purpose {
-            Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
-            Purpose::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
-            Purpose::Peer => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-        };
-        params.subject_alt_names = alternative_names(names)?;
-        let certificate = params.signed_by(&key, &self.issuer)?;
+        let certificate =
+            leaf_params(purpose, (name, organization), names, now)?.signed_by(&key, &self.issuer)?;
         Ok(IssuedCertificate { certificate: certificate.der().clone(), key: key.serialize_der() })
     }
+
+    /// Issues the certificate of a peer for a public key. Both are in PEM format.
+    pub(super) fn peer_for_key(
+        &self,
+        public_key: &str,
+        name: &str,
+        names: &[String],
+        now: Timestamp,
+    ) -> Result<String, PkiError> {
+        let key = rcgen::SubjectPublicKeyInfo::from_pem(public_key)?;
+        let certificate =
+            leaf_params(Purpose::Peer, (name, None), names, now)?.signed_by(&key, &self.issuer)?;
+        Ok(pem("CERTIFICATE", certificate.der()))
+    }
+}
+
+fn leaf_params(
+    purpose: Purpose,
+    (name, organization): (&str, Option<&str>),
+    names: &[String],
+    now: Timestamp,
+) -> Result<CertificateParams, PkiError> {
+    let mut params = params(name, organization, now, LEAF_DAYS);
+    // States explicitly that this is not an authority. Otherwise rcgen does not write the subject key identifier.
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
+    params.extended_key_usages = match purpose {
+        Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        Purpose::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
+        Purpose::Peer => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+    };
+    params.subject_alt_names = alternative_names(names)?;
+    Ok(params)
 }
 
 fn authority_params(name: &str, now: Timestamp) -> Result<CertificateParams, PkiError> {

@@ -28,6 +28,8 @@ const PREFIX: &str = "KT1";
 const SECRET_BYTES: usize = 16;
 /// The first four bytes of the secret of a token whose uses are sealed. 96 random bits remain.
 const SEALED: &str = "5ea1ed00";
+/// The same for a token with which a witness joins. Its uses are sealed too.
+const WITNESS: &str = "5ea1ed01";
 
 /// A token that authorizes servers to join the cluster.
 #[derive(Clone, PartialEq, Eq)]
@@ -63,9 +65,23 @@ impl JoinToken {
         token
     }
 
-    /// Whether the token comes from [`Self::another_sealed`].
+    /// Like [`Self::another_sealed`], for a witness. The token itself names the role, so that a host can refuse another one before
+    /// it stores it.
+    #[must_use]
+    pub fn another_for_witness(&self) -> JoinToken {
+        let mut token = self.another();
+        token.secret.replace_range(..WITNESS.len(), WITNESS);
+        token
+    }
+
+    /// Whether the token comes from [`Self::another_for_witness`].
+    pub fn is_for_witness(&self) -> bool {
+        self.secret.starts_with(WITNESS)
+    }
+
+    /// Whether the uses of the token are sealed.
     pub fn is_sealed(&self) -> bool {
-        self.secret.starts_with(SEALED)
+        self.secret.starts_with(SEALED) || self.is_for_witness()
     }
 
     /// A name for the token that does not reveal its secret.

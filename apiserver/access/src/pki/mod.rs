@@ -24,6 +24,7 @@ mod tls;
 pub(crate) mod token_key;
 mod trust;
 mod unverified;
+mod witness;
 
 pub use authority::{Authority, IssuedCertificate, Purpose};
 pub(crate) use authority::{hex, pem};
@@ -43,6 +44,7 @@ pub use summary::CertificateSummary;
 pub use tls::{client_config, server_config};
 pub use trust::{ClientIdentity, connect_error, trusting};
 pub use unverified::unverified;
+pub use witness::WitnessCertificate;
 
 use std::path::PathBuf;
 use std::sync::Arc;

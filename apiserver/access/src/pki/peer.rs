@@ -14,7 +14,8 @@ use super::lineage::{certificates, subject_name};
 use super::material::{CertificateSpec, load, renewal_of, save};
 use super::provider;
 use super::{
-    Authority, Generation, Lineage, PkiError, Purpose, RenewableCertificate, Roots, Succession, hex,
+    Authority, Generation, Lineage, PkiError, Purpose, RenewableCertificate, Roots, Succession,
+    WitnessCertificate, hex,
 };
 
 /// The name of an authority that a rotation has created is `kontiki-peers.CLUSTER.TIME`, so the id of the cluster stays.
@@ -65,6 +66,27 @@ impl PeerMaterial {
         let chain = [vec![member.certificate.clone()], lineage.client_issuers()].concat();
         let (cluster, roots) = (cluster_of(authority.certificate()), Roots::new(&lineage.roots()));
         Ok(PeerMaterial { cluster, roots, member: RenewableCertificate::new(chain, member.key())?, due })
+    }
+
+    /// The certificates of a witness, which has the authorities in PEM format without their keys.
+    ///
+    /// # Errors
+    /// There is no authority, or TLS does not accept the certificate.
+    pub fn of_witness(authorities: &str, own: &WitnessCertificate) -> Result<PeerMaterial, PkiError> {
+        let roots = certificates(authorities);
+        let cluster = cluster_of(roots.first().ok_or(PkiError::Request)?);
+        let chain = [vec![own.issued.certificate.clone()], own.issuers.clone()].concat();
+        let member = RenewableCertificate::new(chain, own.issued.key())?;
+        Ok(PeerMaterial { cluster, roots: Roots::new(&roots), member, due: renewal_of(&own.issued) })
+    }
+
+    /// Lets the new connections of a witness use these certificates.
+    ///
+    /// # Errors
+    /// TLS does not accept the certificate.
+    pub fn adopt(&self, authorities: &str, own: &WitnessCertificate) -> Result<(), PkiError> {
+        self.roots.replace(&certificates(authorities));
+        self.member.replace_chain(&own.issued, &own.issuers)
     }
 
     /// When [`PeerMaterial::renew`] has to be called for the first time.

@@ -41,6 +41,11 @@ impl RequestKey {
         pem("PRIVATE KEY", &self.0.serialize_der())
     }
 
+    /// Returns the public part of the key in PEM format.
+    pub fn public_pem(&self) -> String {
+        pem("PUBLIC KEY", &self.0.subject_public_key_info())
+    }
+
     /// A name for the key that does not reveal it: the SHA-256 of its public part.
     pub fn id(&self) -> String {
         key_id(&self.0.subject_public_key_info())

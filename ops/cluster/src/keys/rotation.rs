@@ -304,7 +304,7 @@ impl Keys {
         let deadline = tokio::time::Instant::now() + CONFIRMED_MAX;
         loop {
             let offer = Offer::of(&self.store.view()).filter(|(offer, _)| offer.step() == step);
-            let mut missing = self.store.members();
+            let mut missing = self.store.servers();
             missing.retain(|member| {
                 let taken = offer
                     .as_ref()

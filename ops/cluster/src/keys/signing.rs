@@ -22,7 +22,7 @@ use access::sightings::Sightings;
 use apiserver::ApiServer;
 use command::failure::{Failure, Step};
 use jiff::Timestamp;
-use raft_store::{Interest, Key, Store};
+use raft_store::{Interest, Key, MemberId, Store};
 use runtime::Client;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -80,6 +80,25 @@ pub struct Signing {
     pub adoptions: mpsc::Sender<Adoption>,
 }
 
+/// The key of the ConfigMap, which changes with each step.
+pub(crate) fn record_key() -> Key {
+    Key::new("configmaps", NAMESPACE, NAME)
+}
+
+/// Records that a witness uses these authorities of the peers. A witness cannot write.
+pub(crate) async fn confirm_witness(
+    (client, store): (&Client, &Store),
+    witness: MemberId,
+    serial: u64,
+    peers: &Lineage,
+) -> Result<(), Failure> {
+    let (record, confirmation) = (Record::in_view(&store.view()), Confirmation::of_witness(serial, peers));
+    if record.is_none_or(|record| record.confirmation(witness).as_ref() == Some(&confirmation)) {
+        return Ok(());
+    }
+    record::confirm(client, witness, &confirmation).await
+}
+
 impl Subject {
     const ALL: [Self; 2] = [Self::Authority, Self::TokenKey];
 
@@ -114,8 +133,7 @@ impl Signing {
     pub(super) async fn follow(&self) {
         let (mut used, mut leadership) = (None, self.store.leadership());
         loop {
-            let key = Key::new("configmaps", NAMESPACE, NAME);
-            let watcher = self.store.watch(Interest::Object(key), self.store.revision());
+            let watcher = self.store.watch(Interest::Object(record_key()), self.store.revision());
             leadership.mark_unchanged();
             let synced = self.sync(&mut used).await;
             if let Err(failure) = &synced {

@@ -58,7 +58,16 @@ impl Cluster {
 impl Event {
     fn log(&self) {
         match self {
-            Self::Joined(MemberInfo { id, address, is_voter }) => {
+            Self::Joined(MemberInfo { id, address, is_voter, is_witness: true }) => {
+                tracing::info!(witness = %id, %address, voter = is_voter, "witness joined the cluster");
+            }
+            Self::Promoted(MemberInfo { id, address, is_witness: true, .. }) => {
+                tracing::info!(witness = %id, %address, "witness became a voter");
+            }
+            Self::Left(MemberInfo { id, address, is_witness: true, .. }) => {
+                tracing::info!(witness = %id, %address, "witness left the cluster");
+            }
+            Self::Joined(MemberInfo { id, address, is_voter, .. }) => {
                 tracing::info!(server = %id, %address, voter = is_voter, "server joined the cluster");
             }
             Self::Promoted(MemberInfo { id, address, .. }) => {
@@ -101,8 +110,12 @@ mod tests {
     use super::*;
 
     fn cluster(voters: &[u64], learners: &[u64], leader: Option<u64>, has_quorum: bool) -> Cluster {
-        let member =
-            |id: &u64, is_voter| MemberInfo { id: MemberId(*id), address: format!("server-{id}"), is_voter };
+        let member = |id: &u64, is_voter| MemberInfo {
+            id: MemberId(*id),
+            address: format!("server-{id}"),
+            is_voter,
+            is_witness: false,
+        };
         let voters = voters.iter().map(|id| member(id, true));
         let members = voters.chain(learners.iter().map(|id| member(id, false))).collect();
         Cluster { members, leader: leader.map(MemberId), has_quorum }
@@ -111,8 +124,12 @@ mod tests {
     #[test]
     fn each_change_is_one_event() {
         let before = cluster(&[1], &[2], Some(1), true);
-        let member =
-            |id, is_voter| MemberInfo { id: MemberId(id), address: format!("server-{id}"), is_voter };
+        let member = |id, is_voter| MemberInfo {
+            id: MemberId(id),
+            address: format!("server-{id}"),
+            is_voter,
+            is_witness: false,
+        };
         for (now, events) in [
             (cluster(&[1], &[2], Some(1), true), vec![]),
             (cluster(&[1, 2], &[], Some(1), true), vec![Event::Promoted(member(2, true))]),

@@ -10,8 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use command::failure::{Code, Failure, Step};
 use command::private_file::write_private;
 use http::Method;
-use raft_store::Store;
 use raft_store::peers::Member;
+use raft_store::{MemberId, Seams, Store};
 use serde::{Deserialize, Serialize};
 
 use super::token_client::TokenClient;
@@ -54,10 +54,18 @@ struct Bundle {
     version: String,
 }
 
+/// A member that a newcomer can call.
 #[derive(Serialize, Deserialize)]
-struct KnownMember {
+pub(crate) struct KnownMember {
     id: u64,
     address: String,
+}
+
+impl From<KnownMember> for Member {
+    /// A caller does not need the role.
+    fn from(KnownMember { id, address }: KnownMember) -> Self {
+        Self { id, address, is_witness: false }
+    }
 }
 
 impl Join {
@@ -66,7 +74,13 @@ impl Join {
     /// # Errors
     /// The URL or the token is invalid.
     pub fn new(url: &str, token: &str) -> Result<Self, Failure> {
-        Ok(Self { client: TokenClient::new(url, token)? })
+        let client = TokenClient::new(url, token)?;
+        if client.token().is_for_witness() {
+            return Err(Failure::new(Code::Usage, "the token is not one for servers")
+                .why("it is one for witnesses")
+                .fix("create one on a server: kontiki token create --role server"));
+        }
+        Ok(Self { client })
     }
 
     /// `HOST:PORT` of the server to join.
@@ -106,7 +120,7 @@ impl Join {
     /// The servers that already belong to the cluster.
     pub(super) async fn members(&self, dir: &Path) -> Result<Vec<Member>, Failure> {
         let members = self.fetch_again(dir).await?.members;
-        Ok(members.into_iter().map(|known| Member { id: known.id, address: known.address }).collect())
+        Ok(members.into_iter().map(Member::from).collect())
     }
 
     /// Waits until the server to join answers, and returns a failure if its cluster was recovered without this one.
@@ -181,6 +195,11 @@ fn bundle(dir: &Path, store: &Store) -> std::io::Result<Bundle> {
             files.insert(name.to_owned(), STANDARD.encode(content));
         }
     }
+    Ok(Bundle { files, members: known_members(store), version: VERSION.to_owned() })
+}
+
+/// The members that a newcomer asks for admission.
+pub(super) fn known_members(store: &Store) -> Vec<KnownMember> {
     // The membership may not have the present address of this server yet.
     let own = store.own_member();
     let members = store
@@ -196,5 +215,10 @@ fn bundle(dir: &Path, store: &Store) -> std::io::Result<Bundle> {
             store.own_member().map(|member| KnownMember { id: member.id.0, address: member.address }),
         );
     }
-    Ok(Bundle { files, members, version: VERSION.to_owned() })
+    members
+}
+
+/// The number for a member that joins. It is even, so that it differs from that of the founder.
+pub(super) fn new_id() -> MemberId {
+    MemberId((Seams::system().random.next() >> 1) << 1)
 }

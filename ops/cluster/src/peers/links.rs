@@ -129,10 +129,29 @@ impl Links {
         }
     }
 
-    /// The first request after a restart of the member may fail on the old connection, so it is repeated once.
+    /// Sends a message to a witness, and returns its answer.
+    pub(crate) async fn exchange<T: DeserializeOwned>(
+        &self,
+        witness: &MemberInfo,
+        message: Vec<u8>,
+    ) -> Result<T, String> {
+        let request = SummaryRequest { message: message.into(), ..SummaryRequest::default() };
+        let late = |_| format!("no answer within {SUMMARY_WAIT_MAX:?}");
+        let reply = timeout(SUMMARY_WAIT_MAX, self.send(witness, request)).await.map_err(late)??;
+        if reply.summary.is_empty() {
+            return Err(Unreported::NotRunning.to_string());
+        }
+        serde_json::from_slice(&reply.summary).map_err(|error| error.to_string())
+    }
+
     async fn call(&self, member: &MemberInfo, is_probe: bool) -> Result<SummaryReply, String> {
+        self.send(member, SummaryRequest { is_probe, ..SummaryRequest::default() }).await
+    }
+
+    /// The first request after a restart of the member may fail on the old connection, so it is repeated once.
+    async fn send(&self, member: &MemberInfo, request: SummaryRequest) -> Result<SummaryReply, String> {
         let envelope = Envelope { cluster: self.cluster.clone(), from: self.member.0, to: member.id.0 };
-        let request = PeerRequest::Summary(SummaryRequest { envelope: Some(envelope), is_probe });
+        let request = PeerRequest::Summary(SummaryRequest { envelope: Some(envelope), ..request });
         let reply = match self.transport.call(member.id, &member.address, request.clone()).await {
             Err(_) => self.transport.call(member.id, &member.address, request).await,
             reply => reply,

@@ -55,6 +55,9 @@ pub struct ListedMember {
     pub address: String,
     /// Its role.
     pub role: Role,
+    /// Whether it is a witness. That is no value of `role`, so that earlier versions can read the list.
+    #[serde(default, rename = "witness", skip_serializing_if = "std::ops::Not::not")]
+    pub is_witness: bool,
     /// Seconds since the server last answered the asked one. Absent for the asked server itself, and for a server that
     /// has not answered since the asked one started.
     pub silent_seconds: Option<u64>,
@@ -76,6 +79,11 @@ pub struct Membership {
 }
 
 impl ListedMember {
+    /// The word for it in a sentence.
+    pub fn noun(&self) -> &'static str {
+        if self.is_witness { "witness" } else { "server" }
+    }
+
     /// The server in a sentence: its name with its address, or its address.
     pub fn label(&self) -> String {
         self.name.as_ref().map_or_else(|| self.address.clone(), |name| format!("{name} ({})", self.address))
@@ -139,7 +147,12 @@ impl Membership {
         answering.count().checked_sub(self.voters() / 2 + 1)
     }
 
-    /// The number of voters, including the leader.
+    /// The number of witnesses among the voters.
+    pub fn witnesses(&self) -> usize {
+        self.members.iter().filter(|member| member.is_witness && member.role != Role::Learner).count()
+    }
+
+    /// The number of voters, including the leader and the witnesses.
     pub fn voters(&self) -> usize {
         self.members.iter().filter(|member| member.role != Role::Learner).count()
     }
@@ -161,6 +174,7 @@ pub(crate) fn membership(store: &Store, asked: Vec<LastContact>) -> Membership {
             true => Role::Voter,
             false => Role::Learner,
         },
+        is_witness: answer.member.is_witness,
         silent_seconds: since.filter(|_| own != Some(answer.member.id)).map(|since| since.as_secs()),
         reachable: Some(answer.supported.is_ok()),
         behind: answer.last_index.map(|last| behind(last, most, leader == Some(answer.member.id))),
@@ -192,7 +206,7 @@ pub(crate) fn own_handle(store: &Store) -> Option<String> {
 }
 
 /// The names that the servers have published, by their numbers. They are known also without a quorum.
-fn names(store: &Store) -> BTreeMap<String, String> {
+pub(crate) fn names(store: &Store) -> BTreeMap<String, String> {
     let view = store.view();
     let stored = view.find("configmaps", "kube-system", SERVERS);
     let stored: Value =
@@ -205,8 +219,14 @@ fn names(store: &Store) -> BTreeMap<String, String> {
 fn name_in(entry: &str) -> Option<String> {
     let entry: Value = serde_json::from_str(entry).ok()?;
     let name = entry["node"].as_str().or(entry["host"].as_str())?;
-    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-    (is_plain && name.starts_with(|first: char| first.is_ascii_alphanumeric())).then(|| name.to_owned())
+    is_plain_name(name).then(|| name.to_owned())
+}
+
+/// Whether a name is one word for a shell, and not longer than that of a host.
+pub(crate) fn is_plain_name(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.len() <= 253
 }
 
 /// The servers answer at different moments, so a follower may report an entry that the leader wrote after its own answer.
@@ -368,7 +388,7 @@ impl Members {
                     Code::TimedOut,
                     format!("{name} has not {state} within {within:?}"),
                 )
-                .fix("start it with: kontiki server --join URL --token-file FILE"));
+                .fix("start it with: kontiki server --join URL --token-file FILE; a witness with `kontiki witness`"));
             }
             tokio::time::sleep(POLL_PAUSE).await;
         }
@@ -386,6 +406,7 @@ mod tests {
             name: Some(if id < "20" { format!("n{id}") } else { "same".to_owned() }),
             address: address.into(),
             role,
+            is_witness: false,
             silent_seconds: None,
             reachable: None,
             behind: None,

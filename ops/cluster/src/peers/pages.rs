@@ -1,7 +1,8 @@
 //! The pages of a server for clients that present the cluster's join token. The token already grants full control of
 //! the cluster, because a server that joins with it receives every key, so the pages hide nothing.
 //!
-//! The API server also passes on the requests of the cluster's administrators. They get every page but that with the keys.
+//! The API server also passes on the requests of the cluster's administrators. They get every page but those for members that
+//! join. A token from `kontiki token create` opens only the page of its role.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -20,7 +21,7 @@ use raft_store::{MemberId, MembershipError, Store};
 use tokio::time::Instant;
 
 use super::contacts::Contacts;
-use super::{join, members, requests, upgrade};
+use super::{enrolment, join, members, requests, upgrade};
 use crate::invitation::Redemption;
 use crate::keys::rotation::PendingRequest;
 use crate::server_token::{self, AcceptedToken};
@@ -28,6 +29,7 @@ use crate::server_token::{self, AcceptedToken};
 /// The users that logs name for the join token and, followed by its public id, for a token from `kontiki token create`.
 const JOIN_USER: &str = "kontiki:join-token";
 const INVITED_USER: &str = "kontiki:server-token:";
+const WITNESS_USER: &str = "kontiki:witness-token:";
 /// Any client can send an unknown token, so the server logs one at this interval. The audit log has all of them.
 const REFUSAL_LOGGED_EVERY: Duration = Duration::from_secs(10);
 
@@ -52,7 +54,7 @@ pub(super) fn pages(
         };
         let is_authorized = parts.extensions.get::<Authorized>().is_some();
         let is_ours = match page {
-            Page::Join => !is_authorized,
+            Page::Join | Page::Witness => !is_authorized,
             // The API server has this page for its users.
             Page::Status => !is_authorized && JoinToken::parse(&shown).is_some(),
             _ => is_authorized || JoinToken::parse(&shown).is_some(),
@@ -90,9 +92,11 @@ impl Pages {
     /// `shown` is the token of the client, and `peer` its address.
     async fn answer(&self, page: Page, (shown, peer): (&str, Option<IpAddr>), query: &str) -> PageResponse {
         let from = peer.map(tracing::field::display);
-        if !self.token.is(shown) {
-            return match JoinToken::parse(shown).filter(|_| page == Page::Join) {
-                Some(token) => self.invited(token, peer).await,
+        // A host with the join token would have all keys, so that token does not add a witness.
+        if !self.token.is(shown) || page == Page::Witness {
+            let opened = |token: &JoinToken| if token.is_for_witness() { Page::Witness } else { Page::Join };
+            return match JoinToken::parse(shown).filter(|token| page == opened(token)) {
+                Some(token) => self.invited(token, (page, query), peer).await,
                 None => self.unknown(peer),
             };
         }
@@ -109,6 +113,7 @@ impl Pages {
             Page::Backups => requests::backups(query, self.backups.clone(), self.dir.clone()).await,
             Page::Keys => requests::keys(query, self.keys.clone()).await,
             Page::Join => join::page(&self.dir, store),
+            Page::Witness => enrolment::page(&self.dir, store, query),
             Page::Members => members::page(store, &self.contacts).await,
             Page::Status => match (self.status)().await {
                 Some(status) => (200, status.to_string()),
@@ -128,20 +133,32 @@ impl Pages {
         }
     }
 
-    /// Answers a server that joins with a token from `kontiki token create`.
-    async fn invited(&self, token: JoinToken, peer: Option<IpAddr>) -> PageResponse {
-        // Only an answer with the keys counts as a use.
-        let (200, keys) = join::page(&self.dir, &self.backups.store) else {
-            return ((503, "not ready yet\n".to_owned()), None);
+    /// Answers a server or a witness that joins with a token from `kontiki token create`.
+    async fn invited(
+        &self,
+        token: JoinToken,
+        (page, query): (Page, &str),
+        peer: Option<IpAddr>,
+    ) -> PageResponse {
+        // Only an answer with the keys or the certificate counts as a use.
+        let content = match self.content(page, query).await {
+            (200, content) => content,
+            (503, _) => return ((503, "not ready yet\n".to_owned()), None),
+            refusal => return (refusal, None),
         };
-        let (from, user) = (peer.map(tracing::field::display), format!("{INVITED_USER}{}", token.id()));
-        let answer = match self.token.redeem(token, &self.dir).await {
+        let (user, noun, sent) = match page {
+            Page::Witness => (WITNESS_USER, "witness", "a peer certificate"),
+            _ => (INVITED_USER, "server", "the keys of the cluster"),
+        };
+        let (from, user) = (peer.map(tracing::field::display), format!("{user}{}", token.id()));
+        let claimant = (page == Page::Witness).then(|| enrolment::claimant(query));
+        let answer = match self.token.redeem(token, claimant, &self.dir).await {
             Ok(Redemption::Counted { used, uses }) => {
-                tracing::info!(from, token = %user, used, uses, "sent the keys of the cluster to a server that joins");
-                (200, keys)
+                tracing::info!(from, token = %user, used, uses, "sent {sent} to a {noun} that joins");
+                (200, content)
             }
             Ok(Redemption::Ended(why)) => {
-                tracing::warn!(from, token = %user, why, "refused a server that asked to join");
+                tracing::warn!(from, token = %user, why, "refused a {noun} that asked to join");
                 refusal()
             }
             Ok(Redemption::Unknown) => return self.unknown(peer),
@@ -172,6 +189,7 @@ enum Page {
     Backups,
     Keys,
     Join,
+    Witness,
     Members,
     Status,
     Remove(MemberId),
@@ -188,6 +206,7 @@ impl Page {
             (&Method::POST, requests::BACKUPS, _) => Some(Self::Backups),
             (&Method::POST, requests::KEYS, _) => Some(Self::Keys),
             (&Method::POST, join::PATH, _) => Some(Self::Join),
+            (&Method::POST, enrolment::PATH, _) => Some(Self::Witness),
             (&Method::GET, members::PATH, _) => Some(Self::Members),
             (&Method::GET, members::STATUS_PATH, _) => Some(Self::Status),
             (&Method::POST, members::TRANSFER_PATH, _) => Some(Self::TransferLeader),

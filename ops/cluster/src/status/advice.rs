@@ -15,11 +15,20 @@ pub const RESTART: &str = "sudo systemctl restart kontiki";
 /// Renews the certificates on a host.
 pub const RENEW: &str = "sudo kontiki cert rotate";
 
-/// A server, by the word that selects it in a command. In a sentence it is `server WORD`.
+/// A server, by the word that selects it in a command. In a sentence it is `server WORD` or `witness WORD`.
 #[derive(Clone, Debug)]
-pub(super) struct Server(pub(super) String);
+pub(super) struct Server(pub(super) String, pub(super) &'static str);
 
 impl Server {
+    pub(super) fn named(word: String) -> Self {
+        Self(word, "server")
+    }
+
+    /// Its findings have the names and subjects of those of a server, so that the same alerts apply.
+    pub(super) fn witness(word: String) -> Self {
+        Self(word, "witness")
+    }
+
     pub(super) fn finding(&self, name: Name, what: impl Into<String>, fix: impl Into<String>) -> Finding {
         Finding::new(name, format!("server/{}", self.0), what, fix)
     }
@@ -45,7 +54,7 @@ impl Server {
 
 impl fmt::Display for Server {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "server {}", self.0)
+        write!(formatter, "{} {}", self.1, self.0)
     }
 }
 

@@ -245,7 +245,7 @@ mod tests {
             let report =
                 Report { schedule: schedule.clone(), archived_until: ago(frame), ..Report::default() };
             let listed = Listed { report, is_late: false, open: ago(backup) };
-            let found = listed.findings(&Server("a".into()), Duration::from_secs(followed), now);
+            let found = listed.findings(&Server::named("a".into()), Duration::from_secs(followed), now);
             assert_eq!(
                 found.iter().any(|one| one.is(Name::ServerCheckIncomplete)),
                 followed == 5,

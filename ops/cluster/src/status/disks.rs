@@ -158,7 +158,7 @@ mod tests {
         {
             let (free_bytes, total_bytes) = (free_gib << 30, total_gib << 30);
             let disk = Disk { free_bytes, total_bytes, free_inodes, total_inodes, ..Disk::default() };
-            let found = disk.findings(&Server("a".into()), [Name::DiskSpaceLow, Name::DiskFillingUp]);
+            let found = disk.findings(&Server::named("a".into()), [Name::DiskSpaceLow, Name::DiskFillingUp]);
             assert_eq!(found.len(), count, "{disk:?}");
         }
     }

@@ -208,8 +208,12 @@ mod tests {
                 state,
                 file: "x.crt".into(),
             };
-            let found =
-                of_certificates(&Server("a".into()), Path::new("/my data/server"), &[certificate], now);
+            let found = of_certificates(
+                &Server::named("a".into()),
+                Path::new("/my data/server"),
+                &[certificate],
+                now,
+            );
             assert_eq!(found.first().map(|one| (&*one.name, &*one.fix)), expected, "{end}");
         }
     }

@@ -27,7 +27,7 @@ use crate::peers::links::{Link, Links};
 use crate::peers::members::own_handle;
 
 /// How long each check may take. The server that has asked waits twice as long.
-const CHECK_MAX: Duration = Duration::from_millis(2800);
+pub(super) const CHECK_MAX: Duration = Duration::from_millis(2800);
 /// The time without a leader after which the API server refuses requests.
 pub(super) const CONTACT_MAX: Duration = Duration::from_secs(5);
 /// A file that is being replaced looks damaged for a shorter time than this.
@@ -142,7 +142,7 @@ impl OwnChecks {
     }
 
     pub(super) async fn check(&self, client: &kube::Client) -> OwnFacts {
-        let server = &Server(own_handle(self.store()).unwrap_or_else(|| self.parts.hostname.clone()));
+        let server = &Server::named(own_handle(self.store()).unwrap_or_else(|| self.parts.hostname.clone()));
         let stored = async {
             let Some(dir) = &self.parts.dir else { return (None, Vec::new()) };
             self.storage.check(server, self.store(), dir).await
@@ -317,7 +317,7 @@ impl OwnChecks {
 }
 
 /// Repeats a check that has found a fault, and returns the second result. It blocks.
-fn confirmed(check: impl Fn() -> Vec<Finding>) -> Vec<Finding> {
+pub(super) fn confirmed(check: impl Fn() -> Vec<Finding>) -> Vec<Finding> {
     let first = check();
     if first.iter().all(|finding| finding.is(Name::RotationUnfinished)) {
         return first;

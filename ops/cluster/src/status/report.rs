@@ -89,7 +89,7 @@ impl Reporter {
             let requests = futures::stream::unfold(requests, async |mut requests| {
                 Some((requests.recv().await?, requests))
             });
-            let answering = requests.for_each_concurrent(SUMMARIES_MAX, |answer| async move {
+            let answering = requests.for_each_concurrent(SUMMARIES_MAX, |(_, answer)| async move {
                 if let Some(facts) = runtime::panics::contained("status", "", own.check(client).boxed()).await
                 {
                     // The other server may have given up.
@@ -112,9 +112,12 @@ impl Reporter {
         self.evaluated(client, max_age).await.findings.clone()
     }
 
-    /// The members that have answered the last regular question, including this one, in the order of their numbers.
+    /// The servers that have answered the last regular question, including this one, in the order of their numbers.
     pub fn reachable(&self) -> Vec<MemberId> {
-        let answered = self.last_contacts().into_iter().filter(|(answer, _)| answer.supported.is_ok());
+        let answered = self
+            .last_contacts()
+            .into_iter()
+            .filter(|(answer, _)| answer.supported.is_ok() && !answer.member.is_witness);
         let mut all: Vec<MemberId> = answered.map(|(answer, _)| answer.member.id).collect();
         all.extend(self.store().own_member().map(|own| own.id));
         all.sort();

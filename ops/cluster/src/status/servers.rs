@@ -94,7 +94,7 @@ impl Servers {
     }
 
     fn name(&self, member: &ListedMember) -> Server {
-        Server(self.membership.handle(member).to_owned())
+        Server(self.membership.handle(member).to_owned(), member.noun())
     }
 
     fn link(&self, from: &ListedMember, to: &ListedMember) -> Option<&Link> {
@@ -120,7 +120,8 @@ impl Servers {
     }
 
     fn of_member(&self, member: &ListedMember, down: &[Pair<'_>]) -> Vec<Finding> {
-        let (server, label, mut found) = (self.name(member), member.label(), Vec::new());
+        let (server, mut found) = (self.name(member), Vec::new());
+        let label = format!("{} {}", member.noun(), member.label());
         let summary = self.summaries.get(&member.id);
         let has_fault = summary.is_some_and(|summary| {
             summary
@@ -132,14 +133,13 @@ impl Servers {
                 true => format!("start or connect it; if it is lost: kontiki member remove {}", server.0),
                 false => "start it, or repair the network to it".to_owned(),
             };
-            let finding =
-                server.finding(Name::ServerUnreachable, format!("server {label} is unreachable"), fix);
+            let finding = server.finding(Name::ServerUnreachable, format!("{label} is unreachable"), fix);
             found.push(Finding { server: member.name.clone(), ..finding });
         } else if member.reachable == Some(false)
             && !has_fault
             && !down.iter().any(|(pair, _)| pair.contains(&member))
         {
-            let what = format!("server {label} runs, but takes no part in replication");
+            let what = format!("{label} runs, but takes no part in replication");
             found.push(server.finding(Name::ServerNotReady, what, server.log()));
         }
         if let Some(Err(why)) = summary {
@@ -159,7 +159,7 @@ impl Servers {
         if let Some(behind) = member.behind.filter(|behind| *behind >= BEHIND_MAX) {
             found.push(server.finding(
                 Name::ServerLagging,
-                format!("server {label} lacks {behind} entries of the log"),
+                format!("{label} lacks {behind} entries of the log"),
                 test,
             ));
         }
@@ -168,7 +168,7 @@ impl Servers {
                 format!("start it again with --join; or give it up: kontiki member remove {}", server.0);
             found.push(server.finding(
                 Name::ServerStaysLearner,
-                format!("server {label} has joined, but does not become a voter"),
+                format!("{label} has joined, but does not become a voter"),
                 fix,
             ));
         }
@@ -197,13 +197,17 @@ impl Servers {
     fn of_group(&self) -> Vec<Finding> {
         let mut found = Vec::new();
         if self.membership.voters() == 2 {
-            let what = "the cluster has two voting servers, and stops if either of them fails";
-            found.push(Finding::new(
-                Name::TwoVoters,
-                "",
-                what,
-                "add a third one; see docs/operate/servers.md",
-            ));
+            let (members, fix) = match self.membership.witnesses() {
+                0 => (
+                    "two servers and no witness",
+                    "add a third server, or a witness on any small host: kontiki token create --role witness",
+                ),
+                _ => ("one server and a witness", "add a second server: kontiki token create --role server"),
+            };
+            let what = format!(
+                "the cluster has {members}, and stops if either of them fails; it is less available than one server alone"
+            );
+            found.push(Finding::new(Name::TwoVoters, "", what, fix));
         }
         let versions: BTreeSet<&str> =
             self.membership.members.iter().filter_map(|member| member.version.as_deref()).collect();
@@ -327,6 +331,30 @@ mod tests {
         );
         for servers in [servers('a', "abx acx"), Servers { has_leader: false, ..servers('a', "acx bcx") }] {
             assert_eq!(advice(servers), "start it, or repair the network to it");
+        }
+    }
+
+    #[test]
+    fn a_witness_is_a_third_vote_and_is_called_so() {
+        let first = |faults, change: fn(&mut Vec<ListedMember>)| {
+            let mut servers = servers('a', faults);
+            servers.membership.members[2].is_witness = true;
+            change(&mut servers.membership.members);
+            servers.findings().first().map(|finding| format!("{}: {}", finding.what, finding.fix))
+        };
+        assert_eq!(first("", |_| {}), None);
+        for (found, part) in [
+            (first("acx bcx", |_| {}), "witness c (c:1) is unreachable"),
+            (
+                first("", |all| drop(all.remove(2))),
+                "less available than one server alone: add a third server, or a witness",
+            ),
+            (
+                first("", |all| drop(all.remove(1))),
+                "less available than one server alone: add a second server",
+            ),
+        ] {
+            assert!(found.as_ref().is_some_and(|found| found.contains(part)), "{found:?}");
         }
     }
 

@@ -211,8 +211,8 @@ pub(super) fn damaged_file(server: &Server, store: &Store, dir: &Path) -> Option
         damage.path.display(),
         damage.why
     );
-    let fix = match store.members().len() {
-        0 | 1 => {
+    let fix = match store.servers().len() {
+        0 | 1 if !store.is_witness() => {
             "do not stop it; save its state, and restore the cluster from that: kontiki backup create DIR"
                 .to_owned()
         }
@@ -241,7 +241,7 @@ mod tests {
             (json!({"isSound": false}), "ServerDiverged"),
         ] {
             let found: Vec<String> =
-                of_store(&Server("a".into()), &store).into_iter().map(|one| one.name).collect();
+                of_store(&Server::named("a".into()), &store).into_iter().map(|one| one.name).collect();
             assert_eq!(found.join(" "), names, "{store}");
         }
     }

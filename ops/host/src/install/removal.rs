@@ -8,17 +8,19 @@ use command::process::run;
 use command::progress::Progress;
 use command::shell;
 use kontiki_cluster::config::files::Settings;
+use kontiki_cluster::witness;
 
 use super::need_root;
 use crate::check::{MODULES_FILE, SYSCTL_FILE};
 use crate::files::{BINARY, UNIT, UPGRADE_DIR};
 use crate::own_runtime;
+use crate::role::Role;
 
 const SETTINGS: &str = "/etc/kontiki";
 /// The data directory of servers and agents without a setting. Nodes keep the data of volumes here in any case.
 const DATA: &str = "/var/lib/kontiki";
-/// What servers and agents create in a data directory. A setting may name a directory with other files.
-const OWN: [&str; 3] = ["server", "agent", "volumes"];
+/// What servers, agents and witnesses create in a data directory. A setting may name a directory with other files.
+const OWN: [&str; 4] = ["server", "agent", "volumes", witness::FOLDER];
 
 /// Stops the service and removes its pods, network rules and files. Finding nothing is no failure.
 ///
@@ -37,6 +39,8 @@ pub fn uninstall(
     let mut data: Vec<PathBuf> =
         folders.iter().flat_map(|folder| OWN.map(|name| folder.join(name))).collect();
     data.retain(|path| path.exists());
+    let has_only_witness = !data.is_empty() && data.iter().all(|path| path.ends_with(witness::FOLDER));
+    let is_witness = Role::installed().map_or(has_only_witness, |role| role == Role::Witness);
     if !keep_data && !data.is_empty() && !yes {
         confirm(&data)?;
     }
@@ -48,8 +52,39 @@ pub fn uninstall(
         let _ = shell::run("systemctl daemon-reload");
         running.done("service kontiki removed");
     }
+    // The pods and the network rules on the host of a witness belong to other programs.
+    if !is_witness {
+        remove_node(&value, keep_data, progress)?;
+    }
+    if keep_data {
+        data.clear();
+    } else {
+        data.extend(value("kubeconfig").map(PathBuf::from));
+        data.push(SETTINGS.into());
+    }
+    // Written by `kontiki check --fix`. The kernel keeps the values until its next start.
+    data.extend([SYSCTL_FILE, MODULES_FILE].map(PathBuf::from));
+    for path in data.into_iter().chain([UPGRADE_DIR, BINARY].map(PathBuf::from)) {
+        if remove(&path).step(&format!("cannot remove {}", path.display()))? {
+            progress.step("").done(&format!("{} removed", path.display()));
+        }
+    }
+    if super::bundle::remove().step("cannot remove the programs in /opt/kontiki")? {
+        progress.step("").done("the programs in /opt/kontiki removed");
+    }
+    // Fails for a folder with other files, which stays.
+    folders.iter().for_each(|folder| drop(std::fs::remove_dir(folder)));
+    Ok(())
+}
+
+/// Removes the pods, the container runtime and the network rules.
+fn remove_node(
+    value: &impl Fn(&str) -> Option<String>,
+    keep_data: bool,
+    progress: &Progress,
+) -> Result<(), Failure> {
     let running = progress.step("removing pods");
-    let options = node_options(&value)?;
+    let options = node_options(value)?;
     // The bridge has upstream's usual name. Without this file, it belongs to another program.
     let has_bridge = Path::new("/etc/cni/net.d/10-kontiki.conflist").exists();
     let pods = own_runtime::remove_pods()?
@@ -70,24 +105,6 @@ pub fn uninstall(
         let _ = shell::run("ip link delete cni0");
     }
     running.done("network rules removed");
-    if keep_data {
-        data.clear();
-    } else {
-        data.extend(value("kubeconfig").map(PathBuf::from));
-        data.push(SETTINGS.into());
-    }
-    // Written by `kontiki check --fix`. The kernel keeps the values until its next start.
-    data.extend([SYSCTL_FILE, MODULES_FILE].map(PathBuf::from));
-    for path in data.into_iter().chain([UPGRADE_DIR, BINARY].map(PathBuf::from)) {
-        if remove(&path).step(&format!("cannot remove {}", path.display()))? {
-            progress.step("").done(&format!("{} removed", path.display()));
-        }
-    }
-    if super::bundle::remove().step("cannot remove the programs in /opt/kontiki")? {
-        progress.step("").done("the programs in /opt/kontiki removed");
-    }
-    // Fails for a folder with other files, which stays.
-    folders.iter().for_each(|folder| drop(std::fs::remove_dir(folder)));
     Ok(())
 }
 

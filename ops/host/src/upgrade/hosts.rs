@@ -11,6 +11,8 @@ use netproxy::views::{items, text};
 use crate::files::BINARY;
 use crate::role::Role;
 
+/// The binary of the .deb and the .rpm.
+const PACKAGED: &str = "/usr/bin/kontiki";
 /// Log entries that a server may lack when the next one stops. Under load, no server has all of them.
 const BEHIND_MAX: u64 = 1000;
 
@@ -42,19 +44,25 @@ pub struct Inspection(BTreeMap<String, String>);
 pub fn list(servers: &Membership, nodes: &[Value]) -> Vec<Host> {
     let mut workers: Vec<Host> = nodes.iter().map(Host::of_node).collect();
     let mut members: Vec<&ListedMember> = servers.members.iter().collect();
-    members.sort_by_key(|one| (one.reachable != Some(false), one.role == MemberRole::Leader, &one.address));
+    members.sort_by_key(|one| {
+        (one.reachable != Some(false), one.role == MemberRole::Leader, !one.is_witness, &one.address)
+    });
     let server = |member: &ListedMember| {
         let address =
             member.address.rsplit_once(':').map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
         // Servers of earlier versions publish no name.
         let is_own =
             |node: &Host| member.name.as_ref().map_or(node.address == address, |name| *name == node.name);
-        let node = workers.iter().position(is_own).map(|index| workers.remove(index).name);
+        let node = workers
+            .iter()
+            .position(is_own)
+            .filter(|_| !member.is_witness)
+            .map(|index| workers.remove(index).name);
         let name = node.clone().unwrap_or_else(|| servers.handle(member).to_owned());
         let (id, version) = (member.id.clone(), member.version.clone());
         Host {
             name,
-            role: Role::Server,
+            role: if member.is_witness { Role::Witness } else { Role::Server },
             id,
             address,
             node,
@@ -72,9 +80,9 @@ pub fn list(servers: &Membership, nodes: &[Value]) -> Vec<Host> {
 pub fn unhealthy(servers: &Membership, except: Option<&Host>) -> Option<String> {
     let mut others = servers.members.iter().filter(|member| except.is_none_or(|host| host.id != member.id));
     others.find_map(|member| match (member.reachable, member.behind) {
-        (Some(false), _) => Some(format!("server {} does not answer", member.label())),
+        (Some(false), _) => Some(format!("{} {} does not answer", member.noun(), member.label())),
         (_, Some(behind)) if behind > BEHIND_MAX => {
-            Some(format!("server {} lacks {behind} log entries", member.label()))
+            Some(format!("{} {} lacks {behind} log entries", member.noun(), member.label()))
         }
         _ => None,
     })
@@ -107,7 +115,10 @@ impl Host {
 
     /// The host in a message: its role and its name.
     pub fn label(&self) -> String {
-        format!("{} {}", if self.role == Role::Server { "server" } else { "node" }, self.name)
+        match self.role {
+            Role::Agent => format!("node {}", self.name),
+            role => format!("{role} {}", self.name),
+        }
     }
 
     /// Refuses a machine that is not this host, or whose program something else manages.
@@ -119,12 +130,20 @@ impl Host {
                 .fix(format!("replace it yourself, and leave the host out with --skip {name}"))
         };
         let role = match found.get("service").split_once(' ') {
-            Some((BINARY, role @ ("server" | "agent"))) => role,
-            Some(("/usr/bin/kontiki", _)) => return Err(unfit("a package has installed it")),
+            Some((BINARY, role @ ("server" | "agent" | "witness"))) => role,
+            Some((PACKAGED, role @ ("server" | "agent" | "witness"))) => match found.package() {
+                Some(_) => role,
+                None => return Err(unfit("neither dpkg nor rpm has it as a file of the package kontiki")),
+            },
             _ => return Err(unfit("the machine has no service as `kontiki install` writes it")),
         };
         let is_confirmed = match self.role {
             Role::Agent => found.get("boot") == self.boot,
+            Role::Witness => {
+                let listed: Value = serde_json::from_str(found.get("certificates")).unwrap_or_default();
+                let name = self.id.parse().map(access::pki::WitnessCertificate::name);
+                name.is_ok_and(|name| items(&listed).iter().any(|one| text(&one["identity"]) == name))
+            }
             Role::Server => serde_json::from_str(found.get("members")).is_ok_and(|seen: Membership| {
                 let is_asked =
                     |one: &&ListedMember| one.silent_seconds.is_none() && one.reachable != Some(false);
@@ -164,6 +183,11 @@ impl Inspection {
     pub fn parse(output: &str) -> Self {
         let pairs = output.lines().filter_map(|line| line.split_once('='));
         Self(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// The format of the package that has installed the binary of the service: `deb` or `rpm`.
+    pub fn package(&self) -> Option<&str> {
+        Some(self.get("package")).filter(|format| matches!(*format, "deb" | "rpm"))
     }
 
     /// A value; empty if the step has printed none.
@@ -218,6 +242,24 @@ mod tests {
     }
 
     #[test]
+    fn a_witness_has_no_node_and_identifies_itself_by_its_certificate() {
+        let mut members = servers();
+        members["members"][1]["witness"] = true.into();
+        let status = json!({"addresses": [{"type": "InternalIP", "address": "fd00::2"}]});
+        let node = json!({"metadata": {"name": "b"}, "status": status});
+        let hosts = list(&json_tree::from_value(members).unwrap(), &[node]);
+        assert_eq!(
+            Vec::from_iter(hosts.iter().map(Host::label)),
+            ["server c", "witness 2", "server a", "node b"]
+        );
+        for (id, is_it) in [(2, true), (4, false)] {
+            let certificates = json!([{"identity": format!("kontiki-witness:{id}")}]);
+            let found = Inspection::parse(&format!("service={BINARY} witness\ncertificates={certificates}"));
+            assert_eq!(hosts[1].check(&found).is_ok(), is_it);
+        }
+    }
+
+    #[test]
     fn only_the_server_that_is_down_may_be_stopped() {
         let (mut servers, hosts): (Membership, _) = (json_tree::from_value(servers()).unwrap(), hosts());
         assert_eq!(unhealthy(&servers, Some(&hosts[0])), None);
@@ -227,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn other_machines_and_packages_are_refused() {
+    fn other_machines_and_unknown_installations_are_refused() {
         let on_a = format!("{BINARY} server\nmembers={}", servers());
         for (host, service, code) in [
             (2, &*on_a, 0),
@@ -239,6 +281,7 @@ mod tests {
             (3, "/usr/local/bin/kontiki server\nboot=b", 7),
             (3, "/usr/local/bin/kontiki agent --max-pods 9\nboot=b", 4),
             (3, "/usr/bin/kontiki agent\nboot=b", 4),
+            (3, "/usr/bin/kontiki agent\nboot=b\npackage=rpm", 0),
             (3, "", 4),
         ] {
             let result = hosts()[host].check(&Inspection::parse(&format!("service={service}")));

@@ -80,6 +80,7 @@ impl Backends {
 
     fn hosts(&self) -> Vec<Host> {
         let mut hosts = hosts(&self.cluster);
+        hosts.retain(Host::has_node);
         let state = self.state();
         // Agents have no known health. They come before servers that do not work.
         hosts.sort_by_key(|host| state.get(&host.name).map_or(Health::Unready, |server| server.health));

@@ -26,6 +26,7 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::chunks::{sent, spool};
+use super::rights::{Caller, admissible, from_server};
 use super::{CONNECT_MAX, KEEP_ALIVE, MESSAGE_BYTES_MAX};
 use crate::peers::{PeerReply, PeerRequest, Refused, SnapshotDestination};
 use crate::store::Store;
@@ -147,9 +148,11 @@ async fn open(
 struct Connection(TlsStream<Socket>);
 
 impl Connected for Connection {
-    type ConnectInfo = ();
+    type ConnectInfo = Caller;
 
-    fn connect_info(&self) {}
+    fn connect_info(&self) -> Caller {
+        Caller::of(self.0.get_ref().1.peer_certificates())
+    }
 }
 
 impl AsyncRead for Connection {
@@ -288,28 +291,28 @@ impl Peer for PeerService {
         &self,
         request: Request<wire::ProposeRequest>,
     ) -> Result<Response<wire::ProposeReply>, Status> {
-        answered!(self, Propose(request.into_inner()))
+        answered!(self, Propose(from_server(request)?))
     }
 
     async fn admit(
         &self,
         request: Request<wire::AdmitRequest>,
     ) -> Result<Response<wire::AdmitReply>, Status> {
-        answered!(self, Admit(request.into_inner()))
+        answered!(self, Admit(admissible(request)?))
     }
 
     async fn remove(
         &self,
         request: Request<wire::RemoveRequest>,
     ) -> Result<Response<wire::RemoveReply>, Status> {
-        answered!(self, Remove(request.into_inner()))
+        answered!(self, Remove(from_server(request)?))
     }
 
     async fn fetch_history(
         &self,
         request: Request<wire::HistoryRequest>,
     ) -> Result<Response<wire::HistoryReply>, Status> {
-        answered!(self, History(request.into_inner()))
+        answered!(self, History(from_server(request)?))
     }
 
     async fn fetch_summary(

@@ -89,7 +89,7 @@ impl Keys {
         loop {
             let data = read(client).await?;
             let (mut merged, mut late, mut is_whole) = (KeyUses::new(), Vec::new(), true);
-            for member in self.store.members() {
+            for member in self.store.servers() {
                 match answer(&data, member.id)
                     .filter(|answer| answer.order == order)
                     .map(|answer| answer.needs)

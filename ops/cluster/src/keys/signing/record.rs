@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `state` | the generations with their keys, encrypted like a Secret, so that only a server can read or change them |
 //! | `sealed-with` | the mark of that encryption key, by which `kontiki secrets prune-keys` finds it in backups |
-//! | `server-ID` | the step that a server uses |
+//! | `server-ID` | the step that a server or a witness uses |
 //! | `certificate-…`, `token-…` | a client that was last seen with a credential of the old generation |
 //!
 //! Within `state`, the peers' authority is encrypted again with its own keys. An export does not open it, and a cluster that
@@ -21,7 +21,7 @@ use command::failure::{Code, Failure};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
-use raft_store::MemberId;
+use raft_store::{MemberId, View};
 use runtime::{Client, PatchKind, Resource, failure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -76,6 +76,11 @@ impl Confirmation {
         Self { serial: state.succession.serial, peers: peers(state), node, tokens_since }
     }
 
+    /// That of a witness, which has only the authorities of the peers and signs no tokens.
+    pub(super) fn of_witness(serial: u64, peers: &Lineage) -> Self {
+        Self { serial, peers: ids(peers), node: None, tokens_since: Timestamp::UNIX_EPOCH }
+    }
+
     pub(super) fn is_for(&self, state: &State) -> bool {
         self.serial == state.succession.serial && self.peers == peers(state)
     }
@@ -90,6 +95,13 @@ impl Record {
             Err(error) if failure::is_not_found(&error) => Ok(Self::default()),
             Err(error) => Err(unavailable(&error)),
         }
+    }
+
+    /// The ConfigMap as this server has it, which costs no request.
+    pub(super) fn in_view(view: &View) -> Option<Self> {
+        let entry = view.find("configmaps", NAMESPACE, NAME)?;
+        let map: ConfigMap = serde_json::from_slice(&entry.object.bytes.read()).unwrap_or_default();
+        Some(Self { version: Some(entry.revision.to_string()), data: map.data.unwrap_or_default() })
     }
 
     /// The state, if it can be decrypted. `own_peers` opens the part of the peers, or else takes its place.
@@ -246,7 +258,11 @@ fn prefix(subject: Subject) -> &'static str {
 }
 
 fn peers(state: &State) -> Vec<String> {
-    state.peers.trusted().map(|generation| generation.id.clone()).collect()
+    ids(&state.peers)
+}
+
+fn ids(lineage: &Lineage) -> Vec<String> {
+    lineage.trusted().map(|generation| generation.id.clone()).collect()
 }
 
 fn carrier(authority: &Generation) -> Keyring {

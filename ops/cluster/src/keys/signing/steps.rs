@@ -72,7 +72,7 @@ impl Signing {
             Action::Finish | Action::Force => self.finish(subject, action == Action::Force).await?,
         }
         let (record, state) = self.current().await?;
-        let mut dependents = self.lagging(&record, &state);
+        let mut dependents = self.lagging(subject, &record, &state);
         dependents.extend(self.dependents(subject, &record, &state).await?);
         let lineage = state.lineage(subject);
         Ok(Rotation {
@@ -119,10 +119,12 @@ impl Signing {
                 .fix(format!("let the new one sign first: {command}")));
         }
         if state.lineage(subject).phase() == Phase::Switched {
-            let mut found = self.lagging(&record, &state);
+            let mut found = self.lagging(subject, &record, &state);
             let fix = match found.is_empty() {
                 true => "repeat the command when they have switched; --force locks them out",
-                false => "repeat the command when they have switched; --force does not apply to servers",
+                false => {
+                    "repeat the command when they have switched; --force does not apply to servers and witnesses"
+                }
             };
             if !is_forced {
                 found.extend(self.dependents(subject, &record, &state).await?);
@@ -150,7 +152,7 @@ impl Signing {
             if state.lineage(subject).phase() != from {
                 return Ok(());
             }
-            let lagging = if needs_all { self.lagging(&record, &state) } else { Vec::new() };
+            let lagging = if needs_all { self.lagging(subject, &record, &state) } else { Vec::new() };
             change(&mut state);
             if lagging.is_empty() && record.write(&self.client, &state, &self.keyring).await? {
                 tracing::info!(?subject, phase = ?state.lineage(subject).phase(), "took a step of a rotation");
@@ -165,7 +167,7 @@ impl Signing {
         let deadline = Instant::now() + CONFIRMED_MAX;
         loop {
             let (record, state) = self.current().await?;
-            let lagging = self.lagging(&record, &state);
+            let lagging = self.lagging(subject, &record, &state);
             if lagging.is_empty() {
                 return Ok(());
             }
@@ -194,17 +196,20 @@ impl Signing {
         Ok((record, State { succession, peers: self.own_peers()? }))
     }
 
-    /// The servers that have not confirmed a state. One of a version without rotations never does.
-    fn lagging(&self, record: &Record, state: &State) -> Vec<Dependent> {
+    /// The servers that have not confirmed a state. One of a version without rotations never does. A witness counts only for the
+    /// authorities.
+    fn lagging(&self, subject: Subject, record: &Record, state: &State) -> Vec<Dependent> {
         let is_lagging = |member: &MemberInfo| {
             state.succession.serial > 0
+                && (subject == Subject::Authority || !member.is_witness)
                 && !record.confirmation(member.id).is_some_and(|known| known.is_for(state))
         };
         let dependent = |member: MemberInfo| {
             let node = record.confirmation(member.id).and_then(|known| known.node);
             Dependent {
                 name: format!(
-                    "server {} at {}",
+                    "{} {} at {}",
+                    if member.is_witness { "witness" } else { "server" },
                     node.unwrap_or_else(|| member.id.to_string()),
                     member.address
                 ),
@@ -226,7 +231,7 @@ impl Signing {
             return Ok(Vec::new());
         }
         let confirmations =
-            Vec::from_iter(self.store.members().iter().filter_map(|member| record.confirmation(member.id)));
+            Vec::from_iter(self.store.servers().iter().filter_map(|member| record.confirmation(member.id)));
         let facts = Facts {
             lineage,
             tokens_since: confirmations.iter().map(|known| known.tokens_since).max().unwrap_or(now),

@@ -1,0 +1,85 @@
+//! Runs the checks that a witness makes of itself: its disk, its files, its certificate and its links to the servers.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use jiff::Timestamp;
+use json_tree::json;
+use raft_store::{MemberInfo, Store};
+
+use super::advice::Server;
+use super::cached::on_thread;
+use super::finding::Finding;
+use super::own::{CHECK_MAX, CONTACT_MAX, confirmed};
+use super::storage::{self, Storage};
+use super::summary::Summary;
+use super::{disks, keys};
+use crate::certificates;
+use crate::disk_space::SAMPLE_EVERY;
+use crate::peers::Peers;
+use crate::peers::links::Links;
+use crate::peers::members::own_handle;
+
+/// The checks of this witness, and what they remember.
+pub(crate) struct WitnessChecks {
+    store: Store,
+    dir: PathBuf,
+    name: String,
+    links: Arc<Links>,
+    storage: Storage,
+}
+
+impl WitnessChecks {
+    pub(crate) fn new(store: Store, dir: PathBuf, name: String, peers: &Peers) -> Self {
+        Self { store, dir, name, links: peers.links.clone(), storage: Storage::default() }
+    }
+
+    /// The summary for a server, as JSON.
+    pub(crate) async fn summary(&self) -> Vec<u8> {
+        let witness = &Server::witness(own_handle(&self.store).unwrap_or_else(|| self.name.clone()));
+        let others = self.others();
+        let (links, (disk, mut findings), (certificate_expires, of_files)) = tokio::join!(
+            join_all(others.iter().map(|other| self.links.probe(other))),
+            self.storage.check(witness, &self.store, &self.dir),
+            self.check_files(witness)
+        );
+        findings.extend(of_files);
+        findings.extend(storage::of_store(witness, &json!({"isSound": self.store.is_sound()})));
+        let (has_leader, disks) = (self.store.in_contact(CONTACT_MAX), Vec::from_iter(disk));
+        let summary = Summary { findings, has_leader, disks, links, backups: None, certificate_expires };
+        serde_json::to_vec(&summary).unwrap_or_default()
+    }
+
+    /// Takes the samples from which trends are computed. Never returns.
+    pub(crate) async fn sample(&self) {
+        loop {
+            self.links.sample(&self.others());
+            // A failure is reported when the status is asked for.
+            let _ = self.storage.gauge.measure(disks::DATA, &self.dir).await;
+            tokio::time::sleep(SAMPLE_EVERY).await;
+        }
+    }
+
+    fn others(&self) -> Vec<MemberInfo> {
+        let own = self.store.own_member().map(|own| own.id);
+        self.store.members().into_iter().filter(|member| Some(member.id) != own).collect()
+    }
+
+    /// Also returns the end of the next certificate.
+    async fn check_files(&self, witness: &Server) -> (Option<Timestamp>, Vec<Finding>) {
+        let (own, store, dir) = (witness.clone(), self.store.clone(), self.dir.clone());
+        let checking = on_thread(move || {
+            let mut found = confirmed(|| Vec::from_iter(storage::damaged_file(&own, &store, &dir)));
+            let now = Timestamp::now();
+            let listed = certificates::list(dir.parent().unwrap_or(&dir), now).unwrap_or_else(|failure| {
+                found.push(own.unchecked("the certificates", failure.summary()));
+                Vec::new()
+            });
+            found.extend(keys::of_certificates(&own, &dir, &listed, now));
+            (listed.first().map(|certificate| certificate.expires), found)
+        });
+        let late = || vec![witness.unchecked("the files", format!("no result within {CHECK_MAX:?}"))];
+        tokio::time::timeout(CHECK_MAX, checking).await.unwrap_or_else(|_| (None, late()))
+    }
+}
