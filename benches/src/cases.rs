@@ -43,6 +43,7 @@ pub async fn run(options: &Options, table: &mut Table) -> anyhow::Result<()> {
         case(table, options, &["node_ready"], async |table| start::node_ready(options, table).await).await;
         let cluster = ["cluster_ready", "cluster_server_rss", "cluster_agent_rss"];
         case(table, options, &cluster, async |table| start::cluster(options, table).await).await;
+        case(table, options, &["witness_rss"], async |table| start::witness(options, table).await).await;
         case(table, options, &["idle_rss", "idle_cpu"], async |table| {
             idle::idle(&Subject::start(options)?, table).await
         })

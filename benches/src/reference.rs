@@ -24,6 +24,7 @@ const ROWS: &[Row] = &[
     ("cluster_ready", 0, "", "", "", Some(5.0)),
     ("cluster_server_rss", 0, "", "", "", Some(80.0)),
     ("cluster_agent_rss", 0, "", "", "", Some(40.0)),
+    ("witness_rss", 0, "", "", "", Some(30.0)),
     ("idle_rss", 0, "310", "", "", Some(60.0)),
     ("idle_disk", 0, "", "", "", Some(150.0)),
     ("idle_disk_process", 0, "", "", "", Some(150.0)),

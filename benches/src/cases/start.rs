@@ -67,6 +67,20 @@ pub(super) async fn cluster(options: &Options, table: &mut Table) -> anyhow::Res
     Ok(())
 }
 
+/// The memory of a witness beside two idle servers.
+pub(super) async fn witness(options: &Options, table: &mut Table) -> anyhow::Result<()> {
+    if let Some(why) = unfit() {
+        table.skipped("witness_rss", why);
+        return Ok(());
+    }
+    let (cluster, _) = Cluster::create(&options.kontiki, &["--servers=2", "--witness"])?;
+    tokio::time::sleep(if options.quick { idle::QUICK } else { idle::SETTLE }).await;
+    let file = cluster.data.path().join(format!("kontiki/{CLUSTER}/witness-0/kontiki.pid"));
+    let pid = std::fs::read_to_string(file)?.trim().parse()?;
+    table.value("witness_rss", tests::meter::rss_mb(&[pid])?, "MB");
+    Ok(())
+}
+
 /// A local cluster, deleted when dropped.
 pub(super) struct Cluster<'a> {
     kontiki: &'a Path,

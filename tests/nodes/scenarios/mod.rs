@@ -81,6 +81,11 @@ fn volumes_have_the_paths_of_the_kubelet_and_can_be_nested_and_shared() -> Resul
 }
 
 #[test]
+fn images_are_pushed_and_shared_without_trusting_tenants_or_nodes() -> Result<()> {
+    play("images", 1)
+}
+
+#[test]
 fn a_volume_has_its_size_and_survives_a_full_disk() -> Result<()> {
     play("sizes", 0)
 }
@@ -196,6 +201,12 @@ fn network_ingresses_and_gateways_route_requests() -> Result<()> {
 #[test]
 fn status_names_what_is_no_longer_served_until_it_is_repaired() -> Result<()> {
     play("served", 1)
+}
+
+/// Only the stage `witness` of `./x test full` runs it.
+#[test]
+fn witness_keeps_the_write_of_a_lost_server_and_has_none_of_the_keys() -> Result<()> {
+    play_in("ipv4", "witness", (2, 0))
 }
 
 /// Only the stage `acme` of `./x test full` runs it.
