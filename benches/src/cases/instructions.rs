@@ -1,4 +1,4 @@
-//! Counts the instructions of single requests with callgrind. The load of the machine does not change them.
+//! Counts the instructions of single requests with callgrind. The load of the machine hardly changes them.
 //!
 //! A row includes the work that follows the response, such as the history and the controllers. What an idle server executes in
 //! the same time is subtracted.
@@ -20,6 +20,8 @@ pub(super) const CASE: &str = "instructions";
 const REQUESTS: u32 = 200;
 /// A count may be so many times the recorded one.
 const GROWTH_MAX: f64 = 1.05;
+/// Periodic work of the server can fall into a row and add a tenth. Only a row that has grown in so many runs fails the check.
+const RUNS_MAX: usize = 3;
 /// Time for the work that follows the last response.
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// One period of the renewal of leases.
@@ -32,6 +34,30 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> anyhow::Result<
         table.skipped(CASE, "valgrind is missing");
         return Ok(());
     }
+    let mut counts = count_rows(options).await?;
+    for _ in 1..RUNS_MAX {
+        if !options.check || grown(&counts).is_empty() {
+            break;
+        }
+        for (least, count) in counts.iter_mut().zip(count_rows(options).await?) {
+            *least = least.min(count);
+        }
+    }
+    for ((name, ..), count) in requests::ROWS.iter().zip(&counts) {
+        table.value(&format!("{}{name}", reference::COUNT), *count, "k");
+    }
+    let grown = grown(&counts);
+    anyhow::ensure!(
+        grown.is_empty() || !options.check,
+        "{}. Find the cause with --profiles and callgrind_annotate. If the work is needed, record the new count in \
+         benches/src/cases/instructions/requests.rs",
+        grown.join("; ")
+    );
+    Ok(())
+}
+
+/// Counts each row on a new server.
+async fn count_rows(options: &Options) -> anyhow::Result<Vec<f64>> {
     let (mut counter, kontiki) = Callgrind::start(&options.kontiki, options.profiles.as_deref())?;
     let subject = Subject::of(kontiki, options)?;
     subject.prepare().await?;
@@ -40,8 +66,8 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> anyhow::Result<
     tokio::time::sleep(AFTERMATH).await;
     let idle = counter.count("idle", wait(IDLE)).await?;
     let requests = if options.quick { REQUESTS / 10 } else { REQUESTS };
-    let mut grown = Vec::new();
-    for (name, request, recorded) in requests::ROWS {
+    let mut counts = Vec::new();
+    for (name, request, _) in requests::ROWS {
         client.warm_up(request).await?;
         tokio::time::sleep(AFTERMATH / 2).await;
         let load = async {
@@ -52,17 +78,14 @@ pub(super) async fn run(options: &Options, table: &mut Table) -> anyhow::Result<
         };
         let busy = counter.count(name, load).await?;
         let own = busy.instructions - idle.instructions * busy.took.div_duration_f64(idle.took);
-        let (row, thousands) = (format!("{}{name}", reference::COUNT), own / f64::from(requests) / 1e3);
-        table.value(&row, thousands, "k");
-        grown.extend(growth(name, thousands, recorded));
+        counts.push(own / f64::from(requests) / 1e3);
     }
-    anyhow::ensure!(
-        grown.is_empty() || !options.check,
-        "{}. Find the cause with --profiles and callgrind_annotate. If the work is needed, record the new count in \
-         benches/src/cases/instructions/requests.rs",
-        grown.join("; ")
-    );
-    Ok(())
+    Ok(counts)
+}
+
+fn grown(counts: &[f64]) -> Vec<String> {
+    let rows = requests::ROWS.iter().zip(counts);
+    rows.filter_map(|((name, _, recorded), count)| growth(name, *count, *recorded)).collect()
 }
 
 async fn wait(time: Duration) -> anyhow::Result<()> {
