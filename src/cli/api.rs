@@ -7,8 +7,9 @@ use command::failure::{Code, Failure, Step};
 use command::process::run;
 use command::shell::quoted;
 use http::{Method, Request, header};
+use hyper::body::Bytes;
 use json_tree::Value;
-use kontiki_cluster::kubeconfig::{ANSWER_MAX, Overrides, Remote};
+use kontiki_cluster::kubeconfig::{ANSWER_MAX, Overrides, Remote, StreamedBody};
 use kontiki_local::ExistingCluster;
 use netproxy::views::{items, text};
 
@@ -172,6 +173,28 @@ impl Api {
         Ok(body)
     }
 
+    /// As [`Self::send`] without a time limit, for a body that is produced while it is sent. That of a PUT is not JSON.
+    pub(super) async fn upload(
+        &self,
+        method: Method,
+        path: &str,
+        query: &[(&str, &str)],
+        body: StreamedBody,
+    ) -> Result<Bytes, Failure> {
+        let content_type = if method == Method::PUT { "application/octet-stream" } else { JSON };
+        let request = Request::builder().method(method).uri(apiserver::Client::target(path, query));
+        let request = request.header(header::ACCEPT, JSON).header(header::CONTENT_TYPE, content_type);
+        let (head, body) =
+            self.0.upload(request.body(body).step("cannot encode the request")?).await?.into_parts();
+        if !head.status.is_success() {
+            return Err(refusal(head.status.as_u16(), &body));
+        }
+        for warning in apiserver::Client::warnings(&head.headers) {
+            eprintln!("warning: {}", safe(&warning));
+        }
+        Ok(body)
+    }
+
     /// Gets a document that the user has not asked for, and drops the warnings.
     pub(super) async fn quietly(
         &self,
@@ -260,7 +283,7 @@ fn refusal(code: u16, body: &[u8]) -> Failure {
         410 => Failure::new(Code::NotFound, message)
             .fix("name that revision as rev:NUMBER, ask another server, or see `kontiki restore --dry-run` for a backup"),
         409 | 507 => Failure::new(Code::Conflict, message),
-        429 | 503 => Failure::new(Code::Unavailable, message),
+        429 | 502 | 503 => Failure::new(Code::Unavailable, message),
         504 => Failure::new(Code::TimedOut, message)
             .fix("the request may still take effect; look before you repeat it"),
         _ => Failure::new(Code::Other, message),

@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use command::failure::{Code, Failure, Step};
 use command::process::run;
 use command::shell;
+use kontiki_images::names::{complete, is_path};
 use nodeagent::runtime::Runtime;
 use nodeagent::runtime::cri::Cri;
 use serde::Serialize;
@@ -77,7 +78,7 @@ pub fn load(hosts: &[Host], from: &str) -> Result<(), Failure> {
     }
     if from != "-" {
         load_into(host, from)?;
-        return others.iter().try_for_each(|other| copy(host, other, &full_name(from)));
+        return others.iter().try_for_each(|other| copy(host, other, &complete(from)));
     }
     // Standard input can be read only once.
     let archive = host.cluster().dir().join("image.tar");
@@ -96,9 +97,10 @@ pub fn load(hosts: &[Host], from: &str) -> Result<(), Failure> {
 /// The container runtime of a host does not respond.
 pub fn copy_all(from: &Host, to: &Host) -> Result<usize, Failure> {
     let images = list(from)?;
-    // Images without a tag are listed by their digest, and belong to one that has a tag.
-    let names: Vec<&str> =
-        images.iter().map(|image| &*image.name).filter(|name| !name.contains('@')).collect();
+    // Images without a tag are listed by their digest, and belong to one that has a tag. A node gets pushed images
+    // from the cluster.
+    let is_copied = |name: &&str| !name.contains('@') && !name.starts_with("pushed.kontiki.invalid/");
+    let names: Vec<&str> = images.iter().map(|image| &*image.name).filter(is_copied).collect();
     for name in &names {
         copy(from, to, name)?;
     }
@@ -124,7 +126,7 @@ fn load_into(host: &Host, from: &str) -> Result<(), Failure> {
         return Err(Failure::new(Code::NotFound, format!("no such image archive: {from}"))
             .fix("create one with `docker save` or `examples/images/build`"));
     }
-    let full = full_name(from);
+    let full = complete(from);
     let containerd = NAMESPACES.map(|namespace| vec!["ctr", "-n", namespace, "images", "export", "-", &full]);
     let mut reasons = Vec::new();
     for command in [vec!["docker", "save", from]].iter().chain(&containerd) {
@@ -166,43 +168,4 @@ fn import(host: &Host, archive: &str, input: Stdio) -> Result<(), Failure> {
     let socket = host.runtime_socket().to_string_lossy().into_owned();
     let command = ["ctr", "-a", &socket, "-n", "k8s.io", "images", "import", archive];
     shell::run_with("cannot load the image", &command, input).map(drop)
-}
-
-/// Whether the text means a file, although there is none. Names of images contain slashes too.
-fn is_path(text: &str) -> bool {
-    text.starts_with(['/', '.', '~']) || [".tar", ".tgz", ".gz"].iter().any(|end| text.ends_with(end))
-}
-
-/// The name with which containerd stores an image: with its registry and its tag.
-fn full_name(name: &str) -> String {
-    let (first, rest) = name.split_once('/').unwrap_or(("", name));
-    let has_registry = first.contains(['.', ':']) || first == "localhost";
-    let registry = match (has_registry, first) {
-        (true, _) => "",
-        (false, "") => "docker.io/library/",
-        (false, _) => "docker.io/",
-    };
-    let tag = if rest.contains([':', '@']) { "" } else { ":latest" };
-    format!("{registry}{name}{tag}")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_has_its_registry_and_its_tag() {
-        for (name, full) in [
-            ("hello", "docker.io/library/hello:latest"),
-            ("hello:1", "docker.io/library/hello:1"),
-            ("jane/hello:1", "docker.io/jane/hello:1"),
-            ("localhost/hello", "localhost/hello:latest"),
-            ("registry.example:5000/hello:1", "registry.example:5000/hello:1"),
-            ("ghcr.io/jane/hello@sha256:00", "ghcr.io/jane/hello@sha256:00"),
-        ] {
-            assert_eq!(full_name(name), full);
-            assert!(!is_path(name), "{name}");
-        }
-        assert!(["./hello", "/tmp/hello", "hello.tar"].into_iter().all(is_path));
-    }
 }

@@ -1,0 +1,165 @@
+//! Finds the images of an archive, and their names.
+//!
+//! | File | Written by |
+//! |---|---|
+//! | `index.json` | all writers of OCI layouts, and `docker save` from version 25 |
+//! | `manifest.json` with a list | `docker save` before that, and `podman save` |
+//! | `manifest.json` with a manifest | the transport `dir` of Podman and Skopeo |
+//!
+//! Upstream: `github.com/moby/moby/image/tarexport`, `github.com/containers/image/v5/docker/internal/tarfile`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_objects::images::manifest::{Descriptor, Platform};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::fault::{Fault, shown};
+use crate::files::Files;
+use crate::image::{Image, Parts, Reader, invalid};
+use crate::names::{self, Label};
+
+/// An entry of the list of an archive.
+enum Entry {
+    Manifest(Descriptor),
+    Files { config: String, layers: Vec<String> },
+}
+
+/// The entries, and the positions of those that have each label.
+#[derive(Default)]
+struct Listing {
+    entries: Vec<Entry>,
+    labels: BTreeMap<Label, BTreeSet<usize>>,
+}
+
+#[derive(Deserialize)]
+struct Index {
+    manifests: Option<Vec<IndexEntry>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct IndexEntry {
+    media_type: String,
+    digest: String,
+    size: u64,
+    platform: Option<Platform>,
+    annotations: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct SavedImage {
+    config: String,
+    repo_tags: Option<Vec<String>>,
+    layers: Option<Vec<String>>,
+}
+
+/// The verified images, and warnings about entries that are left out. `progress` gets the number of verified bytes.
+pub(crate) fn images(
+    files: &Files,
+    name: Option<&str>,
+    progress: &mut dyn FnMut(u64),
+) -> Result<(Vec<Image>, Vec<String>), Fault> {
+    let mut reader = Reader::new(files, progress);
+    let Listing { entries, mut labels } = list(&mut reader)?;
+    let mut warnings = Vec::new();
+    if labels.len() > 1
+        && let Some(unnamed) = labels.remove(&Label::None)
+        && !unnamed.is_subset(&labels.values().flatten().copied().collect())
+    {
+        warnings.push("entries without a name are not pushed".to_owned());
+    }
+    let (labels, groups): (Vec<&Label>, Vec<&BTreeSet<usize>>) = labels.iter().unzip();
+    let is_one_image = groups.iter().all(|group| *group == groups[0]);
+    let mut images = Vec::new();
+    for (name, label) in names::assign(&labels, is_one_image, name)? {
+        let mut parts = Parts::default();
+        for at in groups[label] {
+            match &entries[*at] {
+                Entry::Manifest(descriptor) => reader.collect(descriptor, 0, &mut parts)?,
+                Entry::Files { config, layers } => reader.collect_files(config, layers, &mut parts)?,
+            }
+        }
+        images.push(parts.into_image(name)?);
+    }
+    Ok((images, warnings))
+}
+
+/// The index comes first, because only it has all platforms and the digests of the registry. The result is not empty.
+fn list(reader: &mut Reader<'_>) -> Result<Listing, Fault> {
+    let (index, manifest) = (read(reader, "index.json")?, read(reader, "manifest.json")?);
+    let mut listing = index.as_deref().map(of_index).transpose()?.unwrap_or_default();
+    match &manifest {
+        _ if !listing.labels.is_empty() => {}
+        Some(bytes) if bytes.trim_ascii_start().starts_with(b"{") => {
+            listing.entries = vec![Entry::Manifest(reader.add(bytes.clone()))];
+            listing.labels.entry(Label::None).or_default().insert(0);
+        }
+        Some(bytes) => listing = of_saved(bytes)?,
+        None => {}
+    }
+    if !listing.labels.is_empty() {
+        return Ok(listing);
+    }
+    let save = "write it with `docker save` or `podman save`; `docker export` writes no image";
+    Err(match reader.files.inner_archive() {
+        _ if index.is_some() || manifest.is_some() => Fault::refused("its list of images is empty", save),
+        Some(inner) => Fault::refused(
+            format!("it contains no image, but the archive {}", shown(inner)),
+            "unpack it, and push the archive in it",
+        ),
+        None => Fault::refused("it has neither index.json nor manifest.json at its top", save),
+    })
+}
+
+fn of_index(bytes: &[u8]) -> Result<Listing, Fault> {
+    let (mut listing, mut positions) = (Listing::default(), BTreeMap::new());
+    for entry in parse::<Index>("index.json", bytes)?.manifests.unwrap_or_default() {
+        let IndexEntry { media_type, digest, size, platform, annotations } = entry;
+        let annotation = |key: &str| annotations.as_ref()?.get(key);
+        // containerd lists the signatures and attestations that refer to an image beside it.
+        if annotation("io.containerd.manifest.subject").is_some() {
+            continue;
+        }
+        let label =
+            match (annotation("io.containerd.image.name"), annotation("org.opencontainers.image.ref.name")) {
+                (Some(name), _) => Label::of_name(name),
+                (None, Some(reference)) => Label::of_reference(reference),
+                (None, None) => Label::None,
+            };
+        let position = *positions.entry(digest.clone()).or_insert_with(|| {
+            listing.entries.push(Entry::Manifest(Descriptor { media_type, digest, size, platform }));
+            listing.entries.len() - 1
+        });
+        listing.labels.entry(label).or_default().insert(position);
+    }
+    Ok(listing)
+}
+
+fn of_saved(bytes: &[u8]) -> Result<Listing, Fault> {
+    let (mut listing, mut positions) = (Listing::default(), BTreeMap::new());
+    for SavedImage { config, repo_tags, layers } in
+        parse::<Option<Vec<_>>>("manifest.json", bytes)?.unwrap_or_default()
+    {
+        let position = *positions.entry(config.clone()).or_insert_with(|| {
+            listing.entries.push(Entry::Files { config, layers: layers.unwrap_or_default() });
+            listing.entries.len() - 1
+        });
+        let names = repo_tags.unwrap_or_default();
+        for label in
+            names.iter().map(|name| Label::of_name(name)).chain(names.is_empty().then_some(Label::None))
+        {
+            listing.labels.entry(label).or_default().insert(position);
+        }
+    }
+    Ok(listing)
+}
+
+fn read(reader: &mut Reader<'_>, name: &str) -> Result<Option<Vec<u8>>, Fault> {
+    reader.files.find(name)?.map(|content| reader.document(name, &content)).transpose()
+}
+
+fn parse<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T, Fault> {
+    serde_json::from_slice(bytes).map_err(|error| invalid(name, &error.to_string()))
+}

@@ -1,0 +1,22 @@
+//! The client's side of `kontiki image push`: reads images from archives and from local container engines, verifies them, and
+//! sends the blobs that a cluster lacks.
+//!
+//! An archive is untrusted. Nothing is unpacked, no file outside it is read, and the memory does not depend on its size. The crate
+//! defines no flags, and the caller provides the connection.
+
+mod compression;
+mod engine;
+mod fault;
+mod files;
+mod formats;
+mod image;
+pub mod names;
+mod scan;
+mod source;
+#[cfg(test)]
+mod tests;
+pub mod upload;
+
+pub use engine::Engine;
+pub use image::Image;
+pub use source::Archive;
