@@ -13,6 +13,7 @@ mod dev;
 mod formats;
 mod health;
 mod histories;
+mod imports;
 mod joining;
 mod notifications;
 mod packages;

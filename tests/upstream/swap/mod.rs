@@ -1,6 +1,7 @@
 //! The swap matrix: each component of upstream in the place of Kontiki's, and each of Kontiki's in an upstream cluster. Each cell
 //! is a cluster of one node on a machine of its own. `parts.sh` starts the components, and `cell.sh` uses them.
-//! `moving.sh` and `stores.sh` move a cluster of upstream into Kontiki and out again.
+//! `moving.sh` and `stores.sh` move a cluster of upstream into Kontiki and out again; `kubeadm.sh` and the
+//! scripts for k3s follow the report of an import.
 //!
 //! Upstream's programs come from the folder in the variable `UPSTREAM`.
 
@@ -128,6 +129,26 @@ fn a_running_cluster_moves_in_and_out() -> Result<()> {
 #[test]
 fn every_kind_moves_in_and_then_into_a_running_etcd() -> Result<()> {
     play_scripts(&["stores.sh"], [Upstream; 5])
+}
+
+/// The promises and the advice in the report of an import that need a node; see tests/server/imports.
+mod imported {
+    use super::*;
+
+    #[test]
+    fn a_cluster_that_kubeadm_has_founded() -> Result<()> {
+        play_scripts(&["kubeadm.sh"], [Upstream; 5])
+    }
+
+    #[test]
+    fn k3s_with_its_add_ons() -> Result<()> {
+        play_scripts(&["k3s.sh"], [BuiltIn; 5])
+    }
+
+    #[test]
+    fn k3s_with_other_add_ons() -> Result<()> {
+        play_scripts(&["k3s-replaced.sh"], [BuiltIn; 5])
+    }
 }
 
 mod upstream_in_kontiki {

@@ -149,21 +149,30 @@ start_agent() {
         [ "$API" = upstream ] || flags+=(--tls-cert-file node.crt --tls-private-key-file node.key)
         start kontiki-agent "$KONTIKI" agent --kubeconfig node.conf --node-ip "$NODE" "${flags[@]}"
     fi
-    # What a network plugin would do.
-    shows '10.244.*' kubectl get node "$HOSTNAME" -o 'jsonpath={.spec.podCIDR}'
+    write_network
+}
+
+# What a network plugin would do.
+write_network() {
+    shows '10.*' kubectl get node "$HOSTNAME" -o 'jsonpath={.spec.podCIDR}'
     mkdir -p /etc/cni/net.d
     echo '{"cniVersion": "0.4.0", "name": "pods", "type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true,
         "ipam": {"type": "host-local", "subnet": "'"$(kubectl get node "$HOSTNAME" -o 'jsonpath={.spec.podCIDR}')"'"}}' >/etc/cni/net.d/10-pods.conf
 }
 
-start_kubelet() {
-    local setting flags=(--kubeconfig node.conf) asks=false
-    # The kubelet wants settings of the kernel that would apply to the whole machine. It gets files with these values instead.
+# The kubelet wants settings of the kernel that would apply to the whole machine. It gets files with these values instead.
+imitate_kernel_settings() {
+    local setting
     for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
         kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
         echo "${setting#*=}" >"${setting##*/}"
         mount --bind "${setting##*/}" "/proc/sys/${setting%=*}"
     done
+}
+
+start_kubelet() {
+    local flags=(--kubeconfig node.conf) asks=false
+    imitate_kernel_settings
     if [ "$API" = built-in ]; then
         # It joins with the token for worker nodes, and asks for both of its certificates.
         kubeconfig bootstrap "token: '$(grep -oE '[a-z0-9]{6}\.[a-z0-9]{16}$' /var/lib/kontiki/server/agent-token)'"
