@@ -150,16 +150,8 @@ impl Store {
             let identity = options.peering.as_ref().map(|peering| peering.cluster.clone());
             let peering = options.peering.map(Arc::new);
             let alarm = Alarm::default();
-            let held = options.limits.log_held_bytes_max;
-            let starting = Replica::start(
-                opener,
-                options.member,
-                peering,
-                held,
-                thread.is_some(),
-                &seams,
-                alarm.clone(),
-            );
+            let (id, held) = (options.member, options.limits.log_held_bytes_max);
+            let starting = Replica::start(opener, id, peering, held, thread.is_some(), &seams, alarm.clone());
             let (replica, background, shared) = starting.await?;
             let tasks = CancellationToken::new();
             let guarded = |part, work| tokio::spawn(guarded(tasks.clone(), alarm.guard(part), work));

@@ -413,12 +413,18 @@ impl Member {
                     Ok(Err(RaftError::APIError(_))) | Err(_) => return Err(ReadError::NoLeader),
                 }
             }
-            Some((leader, _)) => {
+            Some((leader, term)) => {
                 let request = PeerRequest::ReadIndex(wire::ReadIndexRequest {
                     envelope: leader.envelope(),
                     address: String::new(),
                 });
-                match leader.call(request, READ_INDEX_MAX).await {
+                let reply = tokio::select! {
+                    biased;
+                    reply = leader.call(request, READ_INDEX_MAX) => reply,
+                    // A leader that was lost without an error would keep all reads waiting after the election.
+                    () = self.led_after(term) => return Err(ReadError::NoLeader),
+                };
+                match reply {
                     Ok(PeerReply::ReadIndex(wire::ReadIndexReply { position: Some(position), .. })) => {
                         position.index
                     }

@@ -83,6 +83,16 @@ async fn a_server_with_the_same_log_wins_the_election() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_read_does_not_wait_for_a_silent_leader_after_the_election() {
+    let trio = pair_and_witness().await;
+    trio.wires.silence(MemberId(1));
+    // Shortly before the earliest election.
+    sleep(Duration::from_millis(750)).await;
+    let reading = tokio::time::timeout(Duration::from_millis(800), trio.stores[1].linearizable());
+    assert!(matches!(reading.await, Ok(Ok(_))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn leadership_is_not_transferred_to_a_witness_or_to_a_silent_server() {
     let Trio { wires, stores: [first, _second, third], .. } = pair_and_witness().await;
     let term = first.term().expect("it leads");

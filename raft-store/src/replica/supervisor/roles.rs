@@ -39,8 +39,9 @@ impl Replica {
     /// Whenever this member leads, hands over as soon as a server has caught up. Until then it does all the work of a leader.
     pub(crate) async fn keep_handing_over(self, mut leadership: watch::Receiver<Option<Term>>) {
         while leadership.wait_for(Option::is_some).await.is_ok() {
-            if self.member().server_caught_up().await && self.hand_over().await {
-                tracing::info!("won an election as a witness, and handed over to a server");
+            if self.member().server_caught_up().await {
+                tracing::info!("witness has won an election, handing over to a server");
+                self.hand_over().await;
             }
             tokio::time::sleep(HANDOVER_PAUSE).await;
         }
