@@ -52,7 +52,10 @@ impl Api {
     }
 
     /// Makes a member a voter.
-    pub async fn admit(&self, member: u64, address: String) -> Result<(), &'static str> {
+    pub async fn admit(&self, member: u64, address: String, is_witness: bool) -> Result<(), &'static str> {
+        if is_witness {
+            return self.changed(self.store.admit_witness(MemberId(member), address)).await;
+        }
         self.changed(self.store.admit(MemberId(member), address)).await
     }
 

@@ -52,9 +52,18 @@ pub enum Bug {
     ReadsNeedDisk,
     /// Does not recover after its disk has failed.
     NeverRecovers,
+    /// A witness is only a vote: it grants it without comparing the logs.
+    WitnessVotesBlindly,
+    /// A witness cannot win an election.
+    WitnessNeverLeads,
 }
 
 impl Bug {
+    /// Whether the bug shows only in a run with a witness.
+    pub fn needs_witness(self) -> bool {
+        matches!(self, Self::WitnessVotesBlindly | Self::WitnessNeverLeads)
+    }
+
     /// The promises that the bug breaks, by the names of their checks. One of these checks must find it.
     pub fn breaks(self) -> &'static [&'static str] {
         match self {
@@ -76,6 +85,8 @@ impl Bug {
             Self::HistoryDenied => &["history survives"],
             Self::ReadsNeedDisk => &["reads outlive the disk"],
             Self::NeverRecovers | Self::StatesNotCompared => &["recovers by itself"],
+            Self::WitnessVotesBlindly => &["acknowledged stays", "one revision per change"],
+            Self::WitnessNeverLeads => &["a witness stands in"],
         }
     }
 }

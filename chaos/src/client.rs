@@ -133,9 +133,9 @@ impl Client {
 }
 
 impl World {
-    /// The number of a random computer.
+    /// The number of a random computer that serves clients.
     pub fn any_computer(&self, draw: &mut Stream) -> usize {
-        let last = self.cluster.computers().len() as u64 - 1;
+        let last = self.cluster.servers().len() as u64 - 1;
         usize::try_from(draw.within(0..=last)).expect("an index into memory")
     }
 

@@ -72,6 +72,11 @@ impl Cluster {
         &self.computers
     }
 
+    /// The computers that serve clients. A witness is the last computer.
+    pub fn servers(&self) -> &[Computer] {
+        &self.computers[..self.computers.partition_point(|computer| !computer.is_witness())]
+    }
+
     pub fn network(&self) -> &Network {
         &self.network
     }
@@ -101,11 +106,11 @@ impl Cluster {
         self.leader()?.1.term()
     }
 
-    /// A running store: that of the given computer, or of the next one that has a running store.
+    /// A running store: that of the given server, or of the next one that has a running store.
     pub async fn api(&self, from: usize) -> (usize, Api) {
         loop {
-            for step in 0..self.computers.len() {
-                let number = (from + step) % self.computers.len();
+            for step in 0..self.servers().len() {
+                let number = (from + step) % self.servers().len();
                 if let Some(api) = self.computers[number].running() {
                     return (number, api);
                 }
@@ -185,13 +190,17 @@ impl Cluster {
             let Some((leader, api)) = self.leader() else { continue };
             let Some(change) = self.wanted().next_change(&api.members()) else { continue };
             self.recorder.record(Event::Operator(format!("{change:?}")));
+            let is_witness = matches!(change, Change::Admit(member) if self.is_witness(member));
+            if is_witness && !api.raise_feature_level().await {
+                continue;
+            }
             let answer = match change {
                 // A joining server requests its admission over the network.
                 Change::Admit(member) if draw.percent(ASK_PERCENT) => {
                     let whom = self.computers[leader].member();
                     self.network.ask_to_admit(member, computer::address(member), whom).await
                 }
-                Change::Admit(member) => api.admit(member, computer::address(member)).await,
+                Change::Admit(member) => api.admit(member, computer::address(member), is_witness).await,
                 Change::Remove(member) => api.remove(member).await,
             };
             let what = match (change, answer) {
@@ -204,6 +213,10 @@ impl Cluster {
             let answer = answer.err().unwrap_or("done");
             self.recorder.record(Event::Operator(format!("{change:?}: {answer}")));
         }
+    }
+
+    fn is_witness(&self, member: u64) -> bool {
+        self.computers.iter().any(|computer| computer.member() == member && computer.is_witness())
     }
 
     fn wanted(&self) -> MutexGuard<'_, DesiredMembers> {

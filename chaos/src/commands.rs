@@ -55,9 +55,12 @@ pub struct Run {
     /// Determines the schedule of the faults and the choices of the clients [default: a new one].
     #[arg(long)]
     seed: Option<u64>,
-    /// 3 or 5.
-    #[arg(long, default_value_t = 3)]
-    servers: u8,
+    /// 3 or 5, and one less with a witness [default: the smaller number].
+    #[arg(long)]
+    servers: Option<u8>,
+    /// Add a witness, as the scenario `witness` does.
+    #[arg(long)]
+    witness: bool,
     /// The number of further nodes.
     #[arg(long, default_value_t = 2)]
     agents: u8,
@@ -109,7 +112,9 @@ impl Command {
 
 impl Run {
     fn plan(&self) -> Result<Plan> {
-        let Self { servers, agents, time, bug, .. } = *self;
+        let Self { agents, time, bug, .. } = *self;
+        let has_witness = self.witness || self.scenario == Scenario::Witness;
+        let servers = self.servers.unwrap_or(3 - u8::from(has_witness));
         ensure!(
             bug != Some(Bug::FenceIgnored),
             "this bug exists only in the simulator: chaos plane --bug fence-ignored"
@@ -128,7 +133,8 @@ impl Run {
             true => (*workload == Workload::Records) == is_for_volumes,
             false => self.workloads.contains(workload),
         });
-        let mut plan = Plan { seed, servers, agents, time_ms: time, workloads, bug, steps: Vec::new() };
+        let mut plan =
+            Plan { seed, servers, has_witness, agents, time_ms: time, workloads, bug, steps: Vec::new() };
         plan.steps =
             if plan.judges_status() { in_turn(&faults, seed) } else { schedule(&faults, time, seed) };
         Ok(plan)

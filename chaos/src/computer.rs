@@ -97,6 +97,10 @@ impl Computer {
         self.number
     }
 
+    pub fn is_witness(&self) -> bool {
+        self.plan.witness() == Some(self.number)
+    }
+
     pub fn disk(&self) -> Disk {
         self.setup().disk.clone()
     }
@@ -181,6 +185,7 @@ impl Computer {
             address: address(setup.member).into(),
             transport: Arc::new(self.network.port(self.number, power.clone())),
             begin: setup.begin,
+            is_witness: self.is_witness(),
         });
         let member = MemberId(setup.member);
         let options = Options { data_dir: None, member, peering, limits: self.plan.limits };
@@ -254,7 +259,7 @@ impl Computer {
 fn reason(error: &OpenError) -> BootError {
     match error {
         OpenError::Medium(_) => BootError::Medium,
-        OpenError::Damaged { .. } => BootError::Damaged,
+        OpenError::Damaged { .. } | OpenError::Role { .. } => BootError::Damaged,
         OpenError::Replication { .. } => BootError::Replication,
     }
 }

@@ -39,6 +39,18 @@ pub fn request(bug: Option<Bug>, request: PeerRequest) -> PeerRequest {
     }
 }
 
+/// The request for a vote that arrives, if its sender or its receiver is a witness.
+pub fn vote(bug: Option<Bug>, mut request: PeerRequest, from_witness: bool, to_witness: bool) -> PeerRequest {
+    if let PeerRequest::Vote(vote) | PeerRequest::PreVote(vote) = &mut request {
+        match (bug, &mut vote.last) {
+            (Some(Bug::WitnessVotesBlindly), Some(last)) if to_witness => last.index += 1 << 20,
+            (Some(Bug::WitnessVotesBlindly | Bug::WitnessNeverLeads), last) if from_witness => *last = None,
+            _ => {}
+        }
+    }
+    request
+}
+
 /// The reply that arrives.
 pub fn reply(bug: Option<Bug>, reply: PeerReply) -> PeerReply {
     match reply {

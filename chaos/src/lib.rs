@@ -2,7 +2,7 @@
 //!
 //! A run is a pure function of its seed. The seed determines a [`plan`]. Each [`computer`] of a [`cluster`] runs the
 //! real store on a faulty [`disk`] and reaches the others through a faulty [`network`]. Clients and watchers use the
-//! stores through [`api`] while the [`nemesis`] injects faults. All events go into the [`trace`], which is the only
+//! stores through [`api`] while the [`nemesis`] injects faults. Before that, some runs with a [`witness`] lose a server. All events go into the [`trace`], which is the only
 //! input of [`check`]. The [`tally`] counts the events.
 //!
 //! `plane` runs the whole control plane on these computers. `commands` has the commands for it and for the crate `suite`,
@@ -35,4 +35,5 @@ pub mod trace;
 pub mod translate;
 pub mod types;
 pub mod watcher;
+pub mod witness;
 pub mod workload;

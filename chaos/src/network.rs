@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use raft_store::peers::{PeerReply, PeerRequest, Transport, TransportError, message};
+use raft_store::peers::{PeerReply, PeerRequest, Transport, TransportError, admission, message};
 use raft_store::{MemberId, Store};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 use crate::bugs::Bug;
 use crate::forgery;
 use crate::seed::Stream;
-use crate::tally::{ANSWERED, CUT_OFF, LOST, MESSAGES, REPLY_LOST, RESET, SENT, TWICE};
-use crate::trace::Recorder;
+use crate::tally::{ANSWERED, CUT_OFF, LOST, MESSAGES, REPLY_LOST, RESET, SENT, TIMES, TWICE, WITNESSES};
+use crate::trace::{Event, Recorder};
 
 /// The name of the cluster.
 pub const CLUSTER: &str = "sim";
@@ -163,6 +163,11 @@ impl Network {
         self.wires().conditions.remove(&number);
     }
 
+    /// Sets whether snapshots are disturbed.
+    pub fn set_rough(&self, is_rough: bool) {
+        self.wires().is_rough = is_rough;
+    }
+
     /// Removes all faults.
     pub fn heal(&self) {
         let mut wires = self.wires();
@@ -174,10 +179,9 @@ impl Network {
     pub async fn ask_to_admit(&self, member: u64, address: String, whom: u64) -> Result<(), &'static str> {
         let Some(node) = self.wires().nodes.get(&member).cloned() else { return Err("off") };
         let envelope = message::Envelope { cluster: CLUSTER.into(), from: member, to: whom };
-        let newcomer = raft_store::peers::Member { id: member, address };
-        let request = message::AdmitRequest { envelope: Some(envelope), member: Some(newcomer) };
+        let newcomer = raft_store::peers::Member { id: member, address, is_witness: node.store.is_witness() };
         let port = self.port(node.computer, node.power.clone());
-        let asking = port.call(MemberId(whom), "", PeerRequest::Admit(request));
+        let asking = port.call(MemberId(whom), "", admission(envelope, newcomer));
         match node.power.run_until_cancelled(asking).await {
             None => Err("power"),
             Some(Ok(PeerReply::Admit(reply))) if reply.admitted => Ok(()),
@@ -285,6 +289,7 @@ impl Port {
         let is_snapshot = matches!(request, PeerRequest::Snapshot(..));
         let delivery = self.network.wires().delivery(self.computer, to, is_snapshot);
         self.count(kind, SENT);
+        self.note_transfer(to, &request);
         let is_refused = Arc::new(AtomicBool::new(false));
         if let Some(after) = delivery.again_after {
             let (port, request, is_refused) = (self.clone(), request.clone(), is_refused.clone());
@@ -350,7 +355,9 @@ impl Port {
             self.count(kind, CUT_OFF);
             return None;
         }
+        let (from_witness, is_snapshot) = (self.is_witness(), matches!(request, PeerRequest::Snapshot(..)));
         let request = forgery::request(self.network.bug, request);
+        let request = forgery::vote(self.network.bug, request, from_witness, node.store.is_witness());
         let answer = tokio::select! {
             biased;
             () = node.power.cancelled() => None,
@@ -360,12 +367,33 @@ impl Port {
             self.count(kind, RESET);
             return Some(Err(unreached("reset", true)));
         };
+        if from_witness && is_snapshot && answer.is_ok() {
+            self.network.recorder.count(WITNESSES, "sent a snapshot to a server", TIMES);
+        }
         let wire = self.network.wires().wire(node.computer, self.computer);
         if let Some(error) = self.cut_off(kind, wire, "reset", true) {
             return error;
         }
         let answer = answer.map(|reply| forgery::reply(self.network.bug, reply));
         Some(answer.map_err(|refused| unreached(&refused.to_string(), false)))
+    }
+
+    fn is_witness(&self) -> bool {
+        self.network
+            .wires()
+            .nodes
+            .values()
+            .any(|node| node.computer == self.computer && node.store.is_witness())
+    }
+
+    /// Records a transfer once, although all members are told of it.
+    fn note_transfer(&self, addressee: u64, request: &PeerRequest) {
+        let heir = self.network.wires().nodes.get(&addressee).map(|node| node.computer);
+        if let (PeerRequest::Transfer(transfer), Some(to)) = (request, heir)
+            && transfer.to == addressee
+        {
+            self.network.recorder.record(Event::Transfers { from: self.computer, to });
+        }
     }
 
     /// What the sender gets for a message on a connection that is cut. `None` if it is open.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use raft_store::Limits;
 
+use crate::bugs::Bug;
 use crate::seed::Stream;
 
 /// Number of members of a cluster with more than one.
@@ -11,6 +12,23 @@ pub const MEMBERS: usize = 3;
 
 /// Percentage of seeds with a single member.
 const SOLE_PERCENT: u64 = 15;
+
+/// Percentage of the other seeds in which one member is a witness.
+const WITNESS_PERCENT: u64 = 30;
+
+/// Percentage of the seeds with a witness that begin with the loss of a server.
+const LOSS_PERCENT: u64 = 50;
+
+/// The server that a cluster with a witness loses before the other faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    Follower,
+    Leader,
+    /// The leader, after a write that only it and the witness have.
+    LeaderAhead,
+    /// The same, after the witness has replaced that part of its log with a snapshot.
+    LeaderFarAhead,
+}
 
 /// The computers that a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,6 +136,10 @@ impl Fault {
 pub struct Plan {
     /// Number of computers, each with one member.
     pub members: usize,
+    /// Whether the last computer is a witness.
+    pub has_witness: bool,
+    /// The loss of a server with which the run begins.
+    pub loss: Option<Loss>,
     pub clients: u64,
     /// Longest pause of a client between two calls.
     pub think_ms: u64,
@@ -138,7 +160,28 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Derives the plan of a seed.
+    /// Derives the plan of a run. With a deliberate bug, it has a witness only if the bug needs one.
+    pub fn for_run(seed: &Stream, bug: Option<Bug>) -> Self {
+        let (plan, mut draw) = (Self::of(seed), seed.named("witness", 0));
+        match bug {
+            Some(bug) if bug.needs_witness() => {
+                Self { members: MEMBERS, has_witness: true, loss: Some(Loss::LeaderAhead), ..plan }
+            }
+            None if plan.members == MEMBERS && draw.percent(WITNESS_PERCENT) => {
+                let loss =
+                    draw.pick(&[Loss::Follower, Loss::Leader, Loss::LeaderAhead, Loss::LeaderFarAhead]);
+                Self { has_witness: true, loss: draw.percent(LOSS_PERCENT).then_some(loss), ..plan }
+            }
+            _ => plan,
+        }
+    }
+
+    /// The computer of the witness.
+    pub fn witness(&self) -> Option<usize> {
+        self.has_witness.then(|| self.members - 1)
+    }
+
+    /// Derives the plan of a seed, with servers only.
     pub fn of(seed: &Stream) -> Self {
         let mut draw = seed.named("plan", 0);
         let members = if draw.percent(SOLE_PERCENT) { 1 } else { MEMBERS };
@@ -154,6 +197,8 @@ impl Plan {
         let mut raise = seed.named("raise", 0);
         Self {
             members,
+            has_witness: false,
+            loss: None,
             clients: draw.within(2..=4),
             think_ms,
             watchers: draw.within(1..=4),

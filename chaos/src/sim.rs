@@ -28,7 +28,7 @@ use crate::tally::{MEMBERS, TIMES, Tally};
 use crate::trace::{Event, Recorder, Timed, count_events};
 use crate::types::{Action, RESOURCES, Response, Scope};
 use crate::watcher::{WatchStyle, Watcher};
-use crate::workload;
+use crate::{witness, workload};
 
 /// How long everything may take once the faults are over. A failed disk is opened again after 2 s, a failed opening is
 /// retried after 2 s more, and a new member may take 30 s to catch up.
@@ -62,9 +62,10 @@ impl Run {
 /// Runs a seed, optionally with a deliberate bug.
 pub fn run(seed: u64, bug: Option<Bug>) -> Run {
     let stream = Stream::new(seed);
-    let plan = Arc::new(Plan::of(&stream));
+    let plan = Arc::new(Plan::for_run(&stream, bug));
     let ((trace, mut tally), panics) = simulate(seed, play(stream, plan.clone(), bug));
     count_events(&trace, &mut tally);
+    witness::count(&trace, &plan, &mut tally);
     let mut violations = check::all(&trace, &plan, &mut tally);
     violations.extend(panics.into_iter().map(|text| Violation { promise: "no panic", at: None, text }));
     Run { seed, trace, violations, tally }
@@ -170,6 +171,9 @@ async fn play(seed: Stream, plan: Arc<Plan>, bug: Option<Bug>) -> (Vec<Timed>, T
     let watchers = watchers(&world);
     let clients: Vec<JoinHandle<()>> =
         (0..plan.clients).map(|number| tokio::spawn(Client::new(&world, number).run())).collect();
+    if let Some(loss) = plan.loss {
+        witness::lose_server(&world, loss).await;
+    }
     nemesis::storm(&cluster, &plan, &recorder).await;
     calm.cancel();
     let mut doing = "clients";
@@ -211,7 +215,7 @@ fn watchers(world: &World) -> Vec<watch::Receiver<u64>> {
     all.map(start).collect()
 }
 
-/// Waits for the clients, cuts the power of all computers once more, writes and reads through every member, and waits
+/// Waits for the clients, cuts the power of all computers once more, writes and reads through every server, and waits
 /// until all members agree and every watcher has reached the newest revision.
 async fn settle(
     world: &World,
@@ -230,13 +234,13 @@ async fn settle(
     let mut auditor = Client::new(world, AUDITOR);
     let mut draw = world.seed.named("auditor", 0);
     *doing = "writes through every member";
-    for number in 0..world.cluster.computers().len() {
+    for number in 0..world.cluster.servers().len() {
         let write = |call| Action::Write(workload::plain_write(&mut draw, call));
         until(world, &mut auditor, number, write, |answer| matches!(answer, Response::Applied { .. })).await;
     }
     *doing = "reads through every member";
     let mut newest = 0;
-    for number in 0..world.cluster.computers().len() {
+    for number in 0..world.cluster.servers().len() {
         for resource in RESOURCES {
             let list = |_| Action::List(resource);
             let is_listed = |answer: &Response| matches!(answer, Response::Listed { .. });
@@ -278,13 +282,14 @@ async fn until(
     }
 }
 
-/// Whether the cluster has the wanted members and all of them have the same state.
+/// Whether the cluster has the wanted members, all of them have the same state, and no witness leads.
 fn agree(cluster: &Cluster) -> bool {
     let states = cluster.computers().iter().map(|computer| Some(computer.running()?.state()));
     let states: Vec<_> = states.collect();
     let is_alone = states.len() == 1;
     states[0].is_some()
         && states.windows(2).all(|pair| pair[0] == pair[1])
+        && cluster.leader().is_none_or(|(leader, _)| !cluster.computers()[leader].is_witness())
         && (is_alone || cluster.is_settled())
 }
 

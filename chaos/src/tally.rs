@@ -12,6 +12,7 @@ pub const TABLES: &[(&str, &[&str])] = &[
     (DISKS, &[TIMES]),
     (MESSAGES, &[SENT, ANSWERED, LOST, REPLY_LOST, TWICE, CUT_OFF, RESET]),
     (MEMBERS, &[TIMES]),
+    (WITNESSES, &[TIMES]),
     (ANSWERS, &[TIMES]),
     (WATCHES, &[TIMES]),
     (CHECKS, &[LOOKED_AT]),
@@ -28,6 +29,8 @@ pub const SKIPPED: &str = "no target";
 pub const DISKS: &str = "disks";
 /// Events of members.
 pub const MEMBERS: &str = "members";
+/// Events of runs with a witness.
+pub const WITNESSES: &str = "witnesses";
 /// Answers to clients.
 pub const ANSWERS: &str = "answers";
 /// Beginnings and ends of watches.

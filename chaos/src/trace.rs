@@ -26,6 +26,10 @@ pub enum Event {
     Leads { computer: usize, term: u64 },
     /// A member stopped leading.
     LeadsNot { computer: usize },
+    /// A leader asks another member to take over.
+    Transfers { from: usize, to: usize },
+    /// A server is gone until further notice. There is no other fault.
+    ServerLost { computer: usize },
     /// The state of a member.
     State {
         computer: usize,
@@ -187,6 +191,8 @@ impl fmt::Display for Event {
             Self::BootFailed { computer, why } => write!(formatter, "computer {computer} boot failed: {why}"),
             Self::Leads { computer, term } => write!(formatter, "computer {computer} leads in term {term}"),
             Self::LeadsNot { computer } => write!(formatter, "computer {computer} no longer leads"),
+            Self::Transfers { from, to } => write!(formatter, "computer {from} hands over to computer {to}"),
+            Self::ServerLost { computer } => write!(formatter, "nemesis   computer {computer} is lost"),
             Self::State { computer, revision, oldest, hash } => {
                 write!(formatter, "computer {computer} is at {revision}, oldest {oldest}, hash {hash}")
             }

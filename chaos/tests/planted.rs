@@ -15,8 +15,16 @@ fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
     for bug in Bug::value_variants().iter().filter(|bug| bug.breaks().0.needs_hosts()) {
         let (workload, promise) = bug.breaks();
         let (workloads, bug) = (vec![workload], Some(*bug));
-        let mut plan =
-            Plan { seed: 1, servers: 3, agents: 0, time_ms: 500, workloads, bug, steps: Vec::new() };
+        let mut plan = Plan {
+            seed: 1,
+            servers: 3,
+            has_witness: false,
+            agents: 0,
+            time_ms: 500,
+            workloads,
+            bug,
+            steps: Vec::new(),
+        };
         // A server can only leave out a fact that another one has.
         if plan.judges_status() {
             plan.steps = in_turn(&[Fault::FullDisk], 1);

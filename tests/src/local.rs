@@ -26,6 +26,7 @@ pub struct Local {
     api_port: u16,
     servers: u8,
     agents: u8,
+    has_witness: bool,
     data: tempfile::TempDir,
     environment: Vec<(&'static str, String)>,
     limits: Vec<String>,
@@ -58,23 +59,29 @@ impl Local {
         Self::create_hosts_with(purpose, (servers, agents), Vec::new())
     }
 
+    /// Like [`Local::create_hosts`], with the host `witness-0`.
+    pub fn create_with_witness(purpose: &str, servers: u8, agents: u8) -> Result<Self> {
+        Self::create_from(purpose, (servers, agents), true, Vec::new(), &[])
+    }
+
     /// Like [`Local::create_hosts`], with these variables in the environment of the hosts.
     pub fn create_hosts_with(
         purpose: &str,
         hosts: (u8, u8),
         environment: Vec<(&'static str, String)>,
     ) -> Result<Self> {
-        Self::create_from(purpose, hosts, environment, &[])
+        Self::create_from(purpose, hosts, false, environment, &[])
     }
 
     /// Like [`Local::create`], with these options of `prlimit` for all processes of the cluster.
     pub fn create_limited(purpose: &str, limits: &[&str]) -> Result<Self> {
-        Self::create_from(purpose, (1, 0), Vec::new(), limits)
+        Self::create_from(purpose, (1, 0), false, Vec::new(), limits)
     }
 
     fn create_from(
         purpose: &str,
         (servers, agents): (u8, u8),
+        has_witness: bool,
         environment: Vec<(&'static str, String)>,
         limits: &[&str],
     ) -> Result<Self> {
@@ -85,8 +92,18 @@ impl Local {
         // Created first, so that the cluster is also deleted if its start fails.
         let (published, api_port) = (free_port()?, free_port()?);
         let limits = limits.iter().map(ToString::to_string).collect();
-        let local =
-            Self { name, kubeconfig, published, api_port, servers, agents, data, environment, limits };
+        let local = Self {
+            name,
+            kubeconfig,
+            published,
+            api_port,
+            servers,
+            agents,
+            has_witness,
+            data,
+            environment,
+            limits,
+        };
         local.start(&[images.join("busybox.tar")])?;
         Ok(local)
     }
@@ -97,6 +114,7 @@ impl Local {
         create.arg("--offline");
         create.args(["--api-port", &self.api_port.to_string(), "-p", &format!("{}:web", self.published)]);
         create.args(["--servers", &self.servers.to_string(), "--agents", &self.agents.to_string()]);
+        create.args(self.has_witness.then_some("--witness"));
         for image in images {
             create.arg("--image").arg(image);
         }

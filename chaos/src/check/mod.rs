@@ -3,6 +3,7 @@
 //! A check reads only the trace and the [`Timeline`] that is derived from it. It shares no code and no types with the
 //! store. Where the trace does not show enough, a check reports nothing.
 
+mod a_witness_stands_in;
 mod acknowledged_stays;
 mod bookmarks;
 mod deterministic_apply;
@@ -77,7 +78,7 @@ impl Evidence<'_> {
 
 type Check = fn(&Evidence<'_>) -> Vec<Finding>;
 
-const CHECKS: [(&str, Check); 15] = [
+const CHECKS: [(&str, Check); 16] = [
     ("durable before visible", durable_before_visible::check),
     ("acknowledged stays", acknowledged_stays::check),
     ("prefix", prefix::check),
@@ -92,6 +93,7 @@ const CHECKS: [(&str, Check); 15] = [
     ("unknown is said", unknown_is_said::check),
     ("reads outlive the disk", reads_outlive_the_disk::check),
     ("linearizable reads", linearizable_reads::check),
+    ("a witness stands in", a_witness_stands_in::check),
     ("recovers by itself", recovers_by_itself::check),
 ];
 

@@ -50,7 +50,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Run {
 
 async fn simulate(seed: u64, bug: Option<Bug>) -> Result<Vec<Entry>> {
     let stream = Stream::new(seed);
-    let plan = Arc::new(plan(&stream));
+    let plan = Arc::new(plan(&stream, bug));
     runtime::clock::simulate(jiff::Timestamp::UNIX_EPOCH + MORNING);
     let recorder = trace::Recorder::begin();
     let cluster = Cluster::new(&recorder, &plan, &stream, None);
@@ -72,8 +72,8 @@ async fn simulate(seed: u64, bug: Option<Bug>) -> Result<Vec<Entry>> {
     Ok(merged(&history, &recorder))
 }
 
-fn plan(stream: &Stream) -> Plan {
-    let mut plan = Plan::of(stream);
+fn plan(stream: &Stream, bug: Option<Bug>) -> Plan {
+    let mut plan = if bug.is_some() { Plan::of(stream) } else { Plan::for_run(stream, None) };
     plan.storm_ms *= STRETCH;
     plan.faults.iter_mut().for_each(|(at_ms, _)| *at_ms *= STRETCH);
     // The objects of an empty cluster alone would exceed the limit many times.

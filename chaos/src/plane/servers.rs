@@ -1,4 +1,4 @@
-//! Runs an API server on each simulated computer, and the controllers and the scheduler on the leader.
+//! Runs an API server on each simulated server, and the controllers and the scheduler on the leader.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl Planes {
             tokio::spawn(serve(computer.clone(), sender, is_fenced));
             serving
         };
-        Arc::new(Self(cluster.computers().iter().map(start).collect()))
+        Arc::new(Self(cluster.servers().iter().map(start).collect()))
     }
 
     async fn call(

@@ -206,6 +206,8 @@ pub enum Fact {
     Request(String),
     /// A workload ends after the faults. `Failed` if it did not in time.
     Finished(String),
+    /// From the loss of a server until the other one acknowledges a write. `Failed` if it does not.
+    Interruption,
     /// A fault from its installation until it is healed.
     Fault {
         name: String,

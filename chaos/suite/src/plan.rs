@@ -59,11 +59,13 @@ pub enum Fault {
     HostLost,
     FullVolumeDisk,
     FullDestination,
+    ServerLost,
+    WitnessAhead,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Scenario {
-    /// All faults, except those that only `volumes` has.
+    /// All faults, except those that only `volumes` and `witness` have.
     Mixed,
     /// Partitions, packet loss and delay.
     Network,
@@ -79,6 +81,8 @@ pub enum Scenario {
     Nodes,
     /// Backups, moves and restores of volumes, while hosts are killed, cut off and lost, and disks are full.
     Volumes,
+    /// Two servers and a witness lose their leader, also after a write that only it and the witness have.
+    Witness,
     /// The faults of `network` and `processes`, which can also be installed on upstream.
     Control,
     /// Each fault in turn, until the status of every server names it. The time of the run is that before the first one.
@@ -113,6 +117,7 @@ impl Fault {
             Self::ContainerdKilled | Self::AgentKilled | Self::NodeDeleted => Scenario::Nodes,
             Self::HostCutOff | Self::HostPowerCut | Self::HostLost => Scenario::Volumes,
             Self::FullVolumeDisk | Self::FullDestination => Scenario::Volumes,
+            Self::ServerLost | Self::WitnessAhead => Scenario::Witness,
             _ => Scenario::Network,
         }
     }
@@ -121,6 +126,7 @@ impl Fault {
 impl Scenario {
     pub fn faults(self) -> Vec<Fault> {
         let belongs = |fault: &Fault| match (self, fault.scenario()) {
+            (Self::Status | Self::Mixed, Self::Witness) => false,
             (Self::Status, _) => true,
             (Self::Mixed, other) => other != Self::Volumes,
             (Self::Control, Self::Network | Self::Processes) => true,
@@ -146,6 +152,8 @@ pub struct Step {
 pub struct Plan {
     pub seed: u64,
     pub servers: u8,
+    #[serde(default)]
+    pub has_witness: bool,
     pub agents: u8,
     /// No fault is installed later. With the workload `status`, none is installed earlier.
     pub time_ms: u64,
@@ -210,7 +218,8 @@ mod tests {
     fn the_status_is_judged_on_every_fault_once() {
         let steps = in_turn(&Scenario::Status.faults(), 7);
         let count = |fault: &Fault| steps.iter().filter(|step| step.fault == *fault).count();
-        assert!(Fault::value_variants().iter().all(|fault| count(fault) == 1));
+        let expected = |fault: &Fault| usize::from(fault.scenario() != Scenario::Witness);
+        assert!(Fault::value_variants().iter().all(|fault| count(fault) == expected(fault)));
         assert_eq!(steps.last().map(|step| step.fault), Some(Fault::HostLost));
     }
 }

@@ -44,23 +44,15 @@ impl std::fmt::Display for NotExercised {
 /// Runs a plan, on upstream's programs if their folder is given. Writes plan.json, history.jsonl, report.html and the logs
 /// into `out`, and returns the verdicts and a summary.
 pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verdict>, String)> {
-    ensure!([3, 5].contains(&plan.servers), "a cluster has 3 or 5 servers, not {}", plan.servers);
+    check_plan(plan, upstream.is_some())?;
     let has = |workload| plan.workloads.contains(&workload);
-    ensure!(
-        !has(Workload::Records) || !(has(Workload::Backup) || has(Workload::Volume)),
-        "the workload records cannot run with backup or volume, because it sets the schedule and recovers all volumes of a node"
-    );
-    ensure!(
-        !plan.judges_status() || (plan.workloads.len() == 1 && upstream.is_none()),
-        "the workload status runs alone and only on Kontiki, because other workloads cause findings"
-    );
     std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     std::fs::write(out.join("plan.json"), serde_json::to_string_pretty(plan)?)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let stop = CancellationToken::new();
     let interrupted = stop.clone();
     runtime.spawn(async move { tokio::signal::ctrl_c().await.map(|()| interrupted.cancel()) });
-    let bed = Arc::new(Testbed::create(plan.servers, plan.agents, upstream)?);
+    let bed = Arc::new(Testbed::create(plan.servers, plan.has_witness, plan.agents, upstream)?);
     let with_records = bed.kontiki().filter(|_| has(Workload::Records));
     let with_volumes = bed.kontiki().filter(|_| has(Workload::Records) || plan.judges_status());
     let equipped = with_volumes.map_or(Ok(()), |kontiki| bed.add_volume_disks(kontiki));
@@ -87,6 +79,33 @@ pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verd
     }
     let summary = report::text(&history, &verdicts);
     Ok((verdicts, summary))
+}
+
+fn check_plan(plan: &Plan, is_upstream: bool) -> Result<()> {
+    let voters = u16::from(plan.servers) + u16::from(plan.has_witness);
+    ensure!(
+        [3, 5].contains(&voters),
+        "a cluster has 3 or 5 servers, or 2 or 4 with a witness, not {}",
+        plan.servers
+    );
+    let has = |workload| plan.workloads.contains(&workload);
+    ensure!(
+        !has(Workload::Records) || !(has(Workload::Backup) || has(Workload::Volume)),
+        "the workload records cannot run with backup or volume, because it sets the schedule and recovers all volumes of a node"
+    );
+    ensure!(
+        !plan.judges_status() || (plan.workloads.len() == 1 && !is_upstream),
+        "the workload status runs alone and only on Kontiki, because other workloads cause findings"
+    );
+    ensure!(
+        !plan.has_witness || !(is_upstream || plan.judges_status()),
+        "a run with a witness can neither test upstream nor have the workload status"
+    );
+    ensure!(
+        has(Workload::Set) || plan.steps.iter().all(|step| step.fault != Fault::WitnessAhead),
+        "the fault witness-ahead needs the workload set, whose final reads look for its write"
+    );
+    Ok(())
 }
 
 async fn load(bed: &Arc<Testbed>, plan: &Plan, stop: &CancellationToken) -> Result<Vec<Entry>> {

@@ -63,6 +63,7 @@ mod tests {
         let plan = Plan {
             seed: 1,
             servers: 3,
+            has_witness: false,
             agents: 1,
             time_ms: 600_000,
             workloads: Workload::all(),

@@ -54,6 +54,8 @@ fn missing(tally: &Tally) -> Vec<(&'static str, &'static str, &'static str)> {
     ];
     let disks = ["committed", "no space", "sync failed", "cut by the power, torn", "log read"];
     let members = ["booted", "began to lead", "admitted", "removed", "raised the feature level"];
+    let witnesses =
+        ["runs", "had the only copy of a write", "sent a snapshot to a server", "led and handed over"];
     let watches = ["resumed", "refused: history is forgotten", "power"];
     // Messages of a rare kind may not be duplicated in so few runs.
     let messages = ["append", "heartbeat", "vote", "snapshot", "read index", "propose"];
@@ -65,6 +67,7 @@ fn missing(tally: &Tally) -> Vec<(&'static str, &'static str, &'static str)> {
     let cells = cells.chain(faults.map(|fault| (tally::FAULTS, fault, tally::INSTALLED)));
     let cells = cells.chain(disks.map(|what| (tally::DISKS, what, tally::TIMES)));
     let cells = cells.chain(members.map(|what| (tally::MEMBERS, what, tally::TIMES)));
+    let cells = cells.chain(witnesses.map(|what| (tally::WITNESSES, what, tally::TIMES)));
     let cells = cells.chain(watches.map(|what| (tally::WATCHES, what, tally::TIMES)));
     let cells = cells.chain(check::promises().map(|promise| (tally::CHECKS, promise, tally::LOOKED_AT)));
     cells.filter(|(table, row, column)| tally.get(table, row, column) == 0).collect()

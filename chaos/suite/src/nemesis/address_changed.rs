@@ -15,7 +15,7 @@ const OFFSET: u8 = 60;
 
 pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
     let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
-    let (bed, servers) = (injection.bed, injection.shuffled());
+    let (bed, servers) = (injection.bed, injection.shuffled_servers());
     let (host, asked) = (injection.note(servers[0]), servers[1]);
     let [a, b, c, d] = host.address.octets();
     let moved = host.at(Ipv4Addr::new(a, b, c, d + OFFSET));
@@ -28,7 +28,11 @@ pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
         wait("the members have the new address", || matches!(kontiki.role(asked, known), Ok(Some(_))))
     };
     ip("add")?;
-    let old = format!("{} ip daddr {} tcp dport {{ 6443, 6444, 10250 }}", sent_by(bed.nodes()), host.address);
+    let old = format!(
+        "{} ip daddr {} tcp dport {{ 6443, 6444, 10250 }}",
+        sent_by(bed.nodes().chain(&bed.witness)),
+        host.address
+    );
     let effect =
         injection.dropping(&[(host, old)], |injection| start_as(&moved).map(|()| injection.hold()))?;
     bed.kill(host)?;

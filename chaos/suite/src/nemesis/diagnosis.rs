@@ -62,6 +62,7 @@ pub fn of(fault: Fault, servers: &[&str], victims: &Victims) -> Result<Diagnosis
                 "the servers reach each other, and the agents use another server; only a client notices it",
             );
         }
+        Fault::ServerLost | Fault::WitnessAhead => return Err("it ends as soon as writes are back"),
         Fault::AddressChanged => return Err("the cluster adopts the new address"),
         Fault::ContainerdKilled => return Err("the host starts containerd again at once"),
         Fault::NodeDeleted => return Err("the host registers again at once"),

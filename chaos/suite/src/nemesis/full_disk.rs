@@ -11,7 +11,7 @@ use crate::testbed::local::VOLUMES;
 /// The data directories of servers.
 pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
     let victims = injection.victims();
-    fill_on(injection, &victims, "server")
+    fill_on(injection, &victims, "$data")
 }
 
 /// The disk with the volumes of a host.

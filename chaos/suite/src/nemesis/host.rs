@@ -17,7 +17,7 @@ const INCOMPLETE: i32 = 3;
 /// The host reaches no other host of the cluster. Its pods keep running.
 pub fn cut_off(injection: &mut Injection<'_>) -> Result<Effect> {
     let Some(host) = injection.volume_host() else { return Ok(Effect::Skipped) };
-    let others = || injection.bed.nodes().filter(|other| *other != host);
+    let others = || injection.bed.nodes().chain(&injection.bed.witness).filter(|other| *other != host);
     let mut rules: Vec<Rule<'_>> = others().map(|other| (other, sent_by([host]))).collect();
     rules.push((host, sent_by(others())));
     injection.dropping(&rules, |injection| Ok(injection.hold()))

@@ -82,13 +82,21 @@ impl<'a> Injection<'a> {
         least + self.random.below(range.end() - least + 1)
     }
 
-    /// All servers in random order.
+    /// All servers and the witness in random order.
     pub fn shuffled(&mut self) -> Vec<&'a Host> {
-        let mut servers: Vec<&Host> = self.bed.servers.iter().collect();
+        let mut servers: Vec<&Host> = self.bed.voters().collect();
         servers.sort_by_cached_key(|_| self.random.draw());
         servers
     }
 
+    /// The same without the witness.
+    pub fn shuffled_servers(&mut self) -> Vec<&'a Host> {
+        let mut servers = self.shuffled();
+        servers.retain(|host| Some(*host) != self.bed.witness.as_ref());
+        servers
+    }
+
+    /// A server or the witness.
     pub fn server(&mut self) -> &'a Host {
         let server = self.shuffled()[0];
         self.note(server)
@@ -120,12 +128,12 @@ impl<'a> Injection<'a> {
 
     /// Mostly a minority of the servers, often with the leader. Sometimes all of them.
     pub fn victims(&mut self) -> Vec<&'a Host> {
-        self.victims_up_to(self.bed.servers.len())
+        self.victims_up_to(self.bed.voters().count())
     }
 
     /// The victims of a fault that stops servers. If the run judges the status, one server is left to report it.
     pub fn stopped(&mut self) -> Vec<&'a Host> {
-        self.victims_up_to(self.bed.servers.len() - usize::from(self.judged.is_some()))
+        self.victims_up_to(self.bed.voters().count() - usize::from(self.judged.is_some()))
     }
 
     fn victims_up_to(&mut self, count_max: usize) -> Vec<&'a Host> {

@@ -13,7 +13,8 @@ pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
     let Some(kontiki) = injection.bed.kontiki() else { return Ok(Effect::Skipped) };
     let (bed, servers) = (injection.bed, injection.shuffled());
     let (alone, others) = (injection.note(servers[0]), &servers[1..]);
-    let (spare, asked) = (&bed.spare, others[0]);
+    let asked = *others.iter().find(|host| bed.servers.contains(host)).context("two servers")?;
+    let spare = &bed.spare;
     let data = kontiki.file(spare, "data");
     std::fs::create_dir_all(&data)?;
     let address = spare.address.to_string();

@@ -20,6 +20,7 @@ mod partition;
 mod pause;
 mod restart_storm;
 mod rolling_restart;
+mod server_lost;
 mod slow_disk;
 mod transfer;
 
@@ -120,7 +121,12 @@ impl Nemesis<'_> {
     /// Only mild faults kill agents, and only the others kill servers.
     fn find_crashes(&self, is_mild: bool) -> Result<()> {
         let began = self.history.now();
-        for host in self.bed.revive(if is_mild { &self.bed.agents } else { &self.bed.servers })? {
+        let exited = if is_mild {
+            self.bed.revive(self.bed.agents.iter())
+        } else {
+            self.bed.revive(self.bed.voters())
+        };
+        for host in exited? {
             self.history.since(
                 began,
                 Outcome::Failed,
@@ -188,5 +194,7 @@ fn nemesis(fault: Fault) -> fn(&mut Injection<'_>) -> Result<Effect> {
         Fault::HostLost => host::lost,
         Fault::FullVolumeDisk => full_disk::volumes,
         Fault::FullDestination => full_disk::destination,
+        Fault::ServerLost => server_lost::inject,
+        Fault::WitnessAhead => server_lost::after_a_write,
     }
 }

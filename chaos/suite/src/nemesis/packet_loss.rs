@@ -8,7 +8,7 @@ use crate::history::Effect;
 pub fn inject(injection: &mut Injection<'_>) -> Result<Effect> {
     let (host, percent) = (injection.server(), injection.strength(5..=30, 30));
     injection.notes.push(format!("{percent} %"));
-    let senders = sent_by(injection.bed.nodes().filter(|other| *other != host));
+    let senders = sent_by(injection.bed.nodes().chain(&injection.bed.witness).filter(|other| *other != host));
     injection.dropping(&[(host, format!("{senders} numgen random mod 100 < {percent}"))], |injection| {
         Ok(injection.hold())
     })

@@ -39,7 +39,8 @@ pub fn leader(injection: &mut Injection<'_>) -> Result<Effect> {
 
 /// The requests of the clients and agents arrive at one server, but its answers do not come back.
 pub fn clients(injection: &mut Injection<'_>) -> Result<Effect> {
-    let answers = format!("{} tcp sport {API_PORT}", sent_by([injection.server()]));
+    let server = injection.shuffled_servers()[0];
+    let answers = format!("{} tcp sport {API_PORT}", sent_by([injection.note(server)]));
     let hosts = injection.bed.clients.iter().chain(&injection.bed.agents);
     let rules: Vec<Rule<'_>> = hosts.map(|host| (host, answers.clone())).collect();
     injection.dropping(&rules, |injection| Ok(injection.hold()))

@@ -33,6 +33,22 @@ pub fn volume_operations(history: &[Entry]) -> [(&'static str, usize, usize); 4]
     counts
 }
 
+/// The rows about the time without writes after the loss of a server, if it was measured.
+pub fn interruptions(history: &[Entry]) -> Vec<Vec<String>> {
+    let all = history.iter().filter(|entry| entry.fact == Fact::Interruption);
+    let mut times: Vec<Time> = all.map(|entry| entry.ended - entry.began).collect();
+    times.sort_unstable();
+    let Some(longest) = times.last() else { return Vec::new() };
+    let millis = |time: Time| format!("{} ms", time / 1_000);
+    let in_time = times.partition_point(|time| *time <= 3 * SECOND);
+    let rows = [
+        ("writes back, median", millis(times[times.len() / 2])),
+        ("writes back, longest", millis(*longest)),
+        ("writes back within 3 s", format!("{in_time} of {}", times.len())),
+    ];
+    rows.map(|(name, value)| vec![name.to_owned(), value]).into()
+}
+
 fn load(history: &[Entry]) -> Interval {
     history.iter().find(|entry| entry.fact == Fact::Load).map_or((0, 0), |load| (load.began, load.ended))
 }

@@ -23,6 +23,7 @@ fn tables(history: &[Entry], verdicts: &[Verdict]) -> Vec<Table> {
     let promises =
         verdicts.iter().map(|one| vec![one.promise.into(), one.word().into(), one.checked.to_string()]);
     let mut operations = figures.operations();
+    operations.extend(figures::interruptions(history));
     let of_volumes = volume_operations(history).into_iter().filter(|(_, _, all)| *all > 0);
     operations.extend(
         of_volumes.map(|(name, ok, all)| vec![format!("{name} completed"), format!("{ok} of {all}")]),

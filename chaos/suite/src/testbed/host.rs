@@ -47,6 +47,11 @@ impl Host {
         Self { address, ..self.clone() }
     }
 
+    /// The name of the data directory of a server or a witness, in the folder of its host.
+    pub fn data(&self) -> &'static str {
+        if self.name.starts_with("witness") { "witness" } else { "server" }
+    }
+
     /// The name of its interface in the switch.
     pub fn port(&self) -> String {
         format!("h{}", self.address.octets()[3])

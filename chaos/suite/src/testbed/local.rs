@@ -50,13 +50,14 @@ impl Kontiki {
             .or_else(|| faketime().is_none().then(|| "libfaketime is missing".to_owned()))
     }
 
-    pub fn create(servers: u8, agents: u8) -> Result<Self> {
+    pub fn create(servers: u8, has_witness: bool, agents: u8) -> Result<Self> {
         if let Some(reason) = Self::unfit() {
             bail!(
                 "cannot run a cluster: {reason}; as root, `sh .ci/deps node disks network` installs what is needed"
             );
         }
-        let local = Local::create_hosts("chaos", servers, agents)?;
+        let create = if has_witness { Local::create_with_witness } else { Local::create_hosts };
+        let local = create("chaos", servers, agents)?;
         let clock = faketime().context("checked above")?.with_file_name("libfaketimeMT.so.1");
         let [source, uninherited] = ["uninherited.c", "uninherited.so"].map(|name| local.folder().join(name));
         std::fs::write(&source, UNINHERITED)?;
@@ -91,11 +92,11 @@ impl Kontiki {
         Ok(std::fs::rename(new, self.file(host, name))?)
     }
 
-    /// Moves the data of a stopped server to its own disk.
+    /// Moves the data of a stopped server or witness to its own disk.
     pub fn equip(&self, host: &Host) -> Result<()> {
         self.set(host, CLOCK, "+0")?;
         std::fs::File::create(self.file(host, "disk"))?.set_len(DISK_BYTES)?;
-        self.script(host, &format!("{MKFS} -d server disk && mount -o loop disk server && chmod 700 server"))
+        self.script(host, &format!("{MKFS} -d $data disk && mount -o loop disk $data && chmod 700 $data"))
     }
 
     /// Mounts the image `volumes.disk` on the empty [`VOLUMES`] of a stopped host.
@@ -154,14 +155,14 @@ impl Kontiki {
         self.script_in(&[&mounts], host, script)
     }
 
-    /// Runs a shell script in the folder and the namespaces of a host. `server` is the data directory on the image `disk`.
+    /// Runs a shell script in the folder and the namespaces of a host. `$data` is the data directory on the image `disk`.
     pub fn script(&self, host: &Host, script: &str) -> Result<()> {
         let init = std::fs::read_to_string(self.file(host, "init.pid")).context("process 1 of the host")?;
         self.script_in(&["--mount", "--pid", "-t", &init], host, script)
     }
 
     fn script_in(&self, namespaces: &[&str], host: &Host, script: &str) -> Result<()> {
-        let script = format!("cd \"$0\" && {script}");
+        let script = format!("cd \"$0\" && data={} && {script}", host.data());
         run(Command::new("nsenter").args(namespaces).args(["sh", "-c", &script]).arg(self.file(host, "")))
             .map(drop)
     }

@@ -22,6 +22,8 @@ use self::upstream::Upstream;
 /// The last part of the address of the first client, and that of the spare host.
 const FIRST_CLIENT: usize = 211;
 const SPARE: usize = 230;
+/// That of the witness.
+const WITNESS: usize = 21;
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 enum Product {
@@ -35,6 +37,7 @@ pub struct Testbed {
     /// The network namespace with the bridge.
     pub switch: String,
     pub servers: Vec<Host>,
+    pub witness: Option<Host>,
     pub agents: Vec<Host>,
     /// The hosts of the clients, one for each server.
     pub clients: Vec<Host>,
@@ -44,10 +47,10 @@ pub struct Testbed {
 
 impl Testbed {
     /// With `upstream`, the folder of its programs, there are no agents.
-    pub fn create(servers: u8, agents: u8, upstream: Option<&Path>) -> Result<Self> {
+    pub fn create(servers: u8, has_witness: bool, agents: u8, upstream: Option<&Path>) -> Result<Self> {
         let product = match upstream {
             Some(programs) => Product::Upstream(Upstream::new(programs, servers)?),
-            None => Product::Kontiki(Kontiki::create(servers, agents)?),
+            None => Product::Kontiki(Kontiki::create(servers, has_witness, agents)?),
         };
         let (switch, agents) = match &product {
             Product::Kontiki(kontiki) => (kontiki.switch(), agents),
@@ -56,6 +59,7 @@ impl Testbed {
         let bed = Self {
             product,
             servers: Host::several(&switch, "server", 1, servers),
+            witness: Host::several(&switch, "witness", WITNESS, has_witness.into()).pop(),
             agents: Host::several(&switch, "agent", 101, agents),
             clients: Host::several(&switch, "client", FIRST_CLIENT, servers),
             spare: Host::several(&switch, "spare", SPARE, 1).remove(0),
@@ -65,9 +69,9 @@ impl Testbed {
             host.plug_into(&bed.switch)?;
         }
         if let Some(kontiki) = bed.kontiki() {
-            bed.servers.iter().try_for_each(|host| bed.kill(host).and_then(|()| kontiki.equip(host)))?;
+            bed.voters().try_for_each(|host| bed.kill(host).and_then(|()| kontiki.equip(host)))?;
         }
-        bed.start(&bed.servers.iter().collect::<Vec<_>>())?;
+        bed.start(&bed.voters().collect::<Vec<_>>())?;
         Ok(bed)
     }
 
@@ -99,7 +103,12 @@ impl Testbed {
         self.processes().folder().join("kubeconfig")
     }
 
-    /// The hosts that belong to the cluster.
+    /// The servers and the witness.
+    pub fn voters(&self) -> impl Iterator<Item = &Host> {
+        self.servers.iter().chain(&self.witness)
+    }
+
+    /// The hosts that have a worker node.
     pub fn nodes(&self) -> impl Iterator<Item = &Host> {
         self.servers.iter().chain(&self.agents)
     }
@@ -130,25 +139,29 @@ impl Testbed {
     }
 
     /// Starts hosts whose process has exited by itself, and returns them. For upstream's programs, that is normal.
-    pub fn revive<'a>(&self, hosts: &'a [Host]) -> Result<Vec<&'a Host>> {
+    pub fn revive<'a>(&self, mut hosts: impl Iterator<Item = &'a Host>) -> Result<Vec<&'a Host>> {
         if let Product::Upstream(upstream) = &self.product {
-            return hosts.iter().try_for_each(|host| upstream.complete(host)).map(|()| Vec::new());
+            return hosts.try_for_each(|host| upstream.complete(host)).map(|()| Vec::new());
         }
-        let exited: Vec<&Host> = hosts.iter().filter(|host| !self.runs(host)).collect();
+        let exited: Vec<&Host> = hosts.filter(|host| !self.runs(host)).collect();
         self.start(&exited).map(|()| exited)
+    }
+
+    pub fn leads(&self, host: &Host) -> bool {
+        self.processes().leads(host)
     }
 
     /// The leader, if there is one within some seconds.
     pub fn leader(&self) -> Option<&Host> {
         (0..25).find_map(|attempt| {
             std::thread::sleep(LOOK_INTERVAL * attempt.min(1));
-            self.servers.iter().find(|host| self.processes().leads(host))
+            self.servers.iter().find(|host| self.leads(host))
         })
     }
 
     /// Copies the logs of all hosts.
     pub fn save_logs(&self, into: &Path) -> Result<()> {
-        for host in self.nodes().chain([&self.spare]) {
+        for host in self.nodes().chain(&self.witness).chain([&self.spare]) {
             let files =
                 std::fs::read_dir(self.processes().folder().join(&host.name)).into_iter().flatten().flatten();
             for file in

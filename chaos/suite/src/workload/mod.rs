@@ -13,7 +13,7 @@ mod records;
 mod register;
 mod replicaset;
 mod service;
-mod set;
+pub(crate) mod set;
 mod statefulset;
 mod status;
 mod volume;

@@ -6,7 +6,7 @@ use crate::client::{Client, config_map, numbered};
 use crate::cluster::Request;
 use crate::history::Fact;
 
-const OBJECTS: &str = "/api/v1/namespaces/set/configmaps";
+pub const OBJECTS: &str = "/api/v1/namespaces/set/configmaps";
 
 pub async fn run(mut client: Client) {
     join_all((0..2).map(|_| change(client.fork()))).await;

@@ -1,0 +1,123 @@
+//! Two servers and a witness: the loss of a server as the only fault, and the counts that show what the witness did.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::api::Api;
+use crate::client::{Client, World};
+use crate::network::Condition;
+use crate::plan::{Loss, Plan};
+use crate::tally::{TIMES, Tally, WITNESSES};
+use crate::trace::{Event, Timed};
+use crate::types::{Action, Response};
+use crate::workload;
+
+/// How long the members may take to join, and the leader to accept a write.
+const READY_MAX: Duration = Duration::from_secs(30);
+
+/// How long a server stays lost if the others do not recover.
+const LOST_MAX: Duration = Duration::from_secs(6);
+
+/// How long a write may take before the next one is tried. One that went to the lost leader has no answer for seconds.
+const ATTEMPT_MAX: Duration = Duration::from_millis(250);
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The client that writes before and after the loss.
+const PROBE: u64 = 98;
+
+/// Loses a server until the other one leads and has acknowledged a write.
+pub async fn lose_server(world: &World, loss: Loss) {
+    let (cluster, network) = (&world.cluster, world.cluster.network());
+    network.set_rough(false);
+    let Ok((lost, partition)) = timeout(READY_MAX, prepare(world, loss)).await else {
+        return world.recorder.record(Event::Overdue("the cluster does not work without a fault".into()));
+    };
+    let others = (0..cluster.computers().len()).filter(|other| *other != lost);
+    // The computer boots again, but nothing reaches it.
+    let silence = network.spoil(others.flat_map(|other| cut(lost, other)).collect());
+    cluster.computers()[lost].disk().cut(0);
+    world.recorder.record(Event::ServerLost { computer: lost });
+    let survivor = 1 - lost;
+    let recovered = async {
+        let api = write_at(world, survivor).await.0;
+        while api.term().is_none() {
+            sleep(LOOK_INTERVAL).await;
+        }
+    };
+    // The check of the trace decides whether that was in time.
+    let _ = timeout(LOST_MAX, recovered).await;
+    partition.into_iter().chain([silence]).for_each(|number| network.mend(number));
+    network.set_rough(true);
+}
+
+/// Returns the server to lose, and the partition that keeps the other one behind.
+async fn prepare(world: &World, loss: Loss) -> (usize, Option<u64>) {
+    let cluster = &world.cluster;
+    let leader = loop {
+        sleep(LOOK_INTERVAL).await;
+        match cluster.leader() {
+            Some((leader, _)) if cluster.is_settled() && leader < cluster.servers().len() => break leader,
+            _ => {}
+        }
+    };
+    let follower = 1 - leader;
+    match loss {
+        Loss::Follower => return (follower, None),
+        Loss::Leader => return (leader, None),
+        Loss::LeaderAhead | Loss::LeaderFarAhead => {}
+    }
+    let partition = cluster.network().spoil(cut(leader, follower).into());
+    let (api, revision) = write_at(world, leader).await;
+    if loss == Loss::LeaderFarAhead {
+        let witness = cluster.computers()[cluster.servers().len()].booted().await;
+        witness.store().at_least(raft_store::Revision(revision)).await.expect("no fault stops it");
+        sleep(LOOK_INTERVAL).await;
+        witness.store().snapshot().await.expect("no fault stops it");
+    }
+    let behind = cluster.computers()[follower].booted().await;
+    if behind.store().progress().last_index < api.store().progress().commit_index {
+        world.recorder.count(WITNESSES, "had the only copy of a write", TIMES);
+    }
+    (leader, Some(partition))
+}
+
+/// Writes through a server until a write is acknowledged. Returns the store and the revision.
+async fn write_at(world: &World, server: usize) -> (Api, u64) {
+    let (mut client, mut draw) = (Client::new(world, PROBE), world.seed.named("probe", server as u64));
+    client.go(server);
+    loop {
+        let (api, call) = (world.cluster.computers()[server].booted().await, world.next_call());
+        let write = Action::Write(workload::plain_write(&mut draw, call));
+        if let Response::Applied { last, .. } = client.call_on(&api, call, &write, ATTEMPT_MAX).await {
+            return (api, last);
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+fn cut(one: usize, other: usize) -> [Condition; 2] {
+    [(one, other), (other, one)].map(|(from, to)| Condition::Cut { from, to, is_silent: true })
+}
+
+/// Counts the elections of a run with a witness.
+pub fn count(trace: &[Timed], plan: &Plan, tally: &mut Tally) {
+    let Some(witness) = plan.witness() else { return };
+    let mut add = |row| tally.add(WITNESSES, row, TIMES, 1);
+    add("runs");
+    let (mut newest, mut heir) = (None, None);
+    for timed in trace {
+        match timed.event {
+            Event::Transfers { from, to } if from == witness => heir = Some(to),
+            Event::Leads { computer, term } => {
+                add(if computer == witness { "began to lead" } else { "a server began to lead" });
+                if heir.take() == Some(computer) && newest == Some((witness, term - 1)) {
+                    add("led and handed over");
+                }
+                newest = Some((computer, term));
+            }
+            _ => {}
+        }
+    }
+}
