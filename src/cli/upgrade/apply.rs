@@ -42,7 +42,11 @@ impl Apply {
         let is_done =
             |one: &ReachedHost| one.found.get("release") == release.id && one.found.get("running") == "new";
         let pending = Vec::from_iter(fleet.hosts.iter().filter(|one| !is_done(one)));
-        pending.iter().try_for_each(|one| release.archive(one.found.get("processor")).map(drop))?;
+        for one in &pending {
+            let processor = one.found.get("processor");
+            release.archive(processor)?;
+            one.found.package().map(|format| release.package(processor, format)).transpose()?;
+        }
         if self.fleet.dry_run {
             return print_order(&pending, &format!("install kontiki {}", release.version));
         }
@@ -115,6 +119,10 @@ impl Apply {
             let running = progress.step(&format!("copying the release to {}", one.host.label()));
             let (archive, sum) = release.archive(one.found.get("processor"))?;
             one.login.run_with("copy the release to", &["receive", &id, &sum], archive.into())?;
+            if let Some(format) = one.found.package() {
+                let (package, sum) = release.package(one.found.get("processor"), format)?;
+                one.login.run_with("copy the package to", &["receive_package", &sum], package.into())?;
+            }
             running.done(&format!("{} has the release", one.host.label()));
         }
         // Only the new program knows what it can follow, and each server has its own disk.
@@ -135,7 +143,8 @@ impl Apply {
 pub(super) fn roll_back(flags: &FleetFlags, progress: &Progress) -> Result<(), Failure> {
     let level = flags.feature_level().map_err(|failure| match failure.code() == Code::Unavailable as u8 {
         true => failure.fix(format!(
-            "if no server works, run on each: sudo {UPGRADE_DIR}/previous/kontiki install server"
+            "if no server works, run on each: sudo {UPGRADE_DIR}/previous/kontiki install server; if that \
+             directory has a package, install it instead"
         )),
         false => failure,
     })?;

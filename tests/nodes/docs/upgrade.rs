@@ -14,7 +14,9 @@ const HOSTS: [&str; 5] = ["first", "worker", "second", "third", "spare"];
 #[test]
 fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
     match std::env::var_os("KONTIKI_DOCS_FULL") {
-        Some(_) => play(&HOSTS[..4], &["start_pod", "refusals", "failure", "resumption", "back"]),
+        Some(_) => {
+            play(&HOSTS[..4], &["start_pod", "refusals", "package_failure", "failure", "resumption", "back"])
+        }
         None => play(&HOSTS[..2], &["start_pod", "short", "back"]),
     }
 }

@@ -7,6 +7,9 @@ shared=$2 old=${3:-} program=/usr/local/bin/kontiki
 export KUBECONFIG=/etc/kontiki/kubeconfig
 PATH=$PATH:$KONTIKI_CACHE/hosts/ssh/usr/bin
 ssh="ssh -F $shared/ssh_config"
+# The hosts that a package installs, unless they start with the program in OLD.
+declare -A formats=([worker]=deb [second]=rpm)
+[ -z "$old" ] || formats=()
 # A server without a node had only its number in early versions.
 first=first
 [ -z "$old" ] || first='@(first|1)'
@@ -27,6 +30,37 @@ run() {
 }
 container() { kubectl get pod lasting -o 'jsonpath={.status.containerStatuses[0].containerID} {.status.containerStatuses[0].state}'; }
 
+# package SIDE VERSION FORMAT FOLDER
+package() {
+    sed -e "s|\${ARCH}|$(dpkg --print-architecture)|" -e "s|\${VERSION}|$2|" -e "s|\${PROGRAM}|$shared/$1/kontiki|" \
+        -e 's|${[A-Z_]*RECOMMENDED}||' -e 's|${DEB_COMPRESSION}|none|' -e 's|${RPM_COMPRESSION}|gzip:0|' packaging/nfpm.yaml >/run/nfpm.yaml
+    "$KONTIKI_CACHE/tools/bin/nfpm" package --config /run/nfpm.yaml --packager "$3" --target "$4/"
+}
+# recorded VERSION HOST: the database has this version, and the files agree with it. The package of dpkg is still held.
+recorded() {
+    case ${formats[$2]:-} in
+        deb) [ "$(on "$2" "dpkg-query --show --showformat '\${Status} \${Version}' kontiki; dpkg --verify kontiki")" = "hold ok installed $1" ] ;;
+        rpm) [ "$(on "$2" "rpm --query --queryformat %{VERSION} kontiki; rpm --verify kontiki")" = "$1" ] ;;
+        *) return 0 ;;
+    esac && on "$2" test ! -e $program
+}
+
+# Installs the old program from a package, in a /usr/bin of this machine.
+install_package() {
+    mkdir /run/{changes,work}
+    mount -t overlay overlay -o lowerdir=/usr/bin,upperdir=/run/changes,workdir=/run/work /usr/bin
+    # rpm gives scripts its own search path.
+    ln -sf /usr/local/faults/systemctl /usr/bin/
+    if [ "$1" = deb ]; then
+        dpkg --force-unsafe-io --install "$shared"/old/*.deb
+        echo kontiki hold | dpkg --set-selections
+    else
+        echo '{name: system, version: "1", arch: all, provides: [glibc = 2.34, libgcc, /bin/sh]}' >/run/nfpm.yaml
+        "$KONTIKI_CACHE/tools/bin/nfpm" package --config /run/nfpm.yaml --packager rpm --target /run/system.rpm
+        rpm --install /run/system.rpm "$shared"/old/*.rpm
+    fi
+}
+
 make_release() {
     mkdir "$shared"/{old,new,release}
     strip -o "$shared/new/kontiki" "$KONTIKI"
@@ -37,15 +71,20 @@ make_release() {
     archive=kontiki-$(kontiki version | awk 'NR == 1 {print $2}')-$(dpkg --print-architecture).tar.gz
     python3 -c 'import sys, tarfile
 with tarfile.open(sys.argv[1], "w:gz", compresslevel=0) as archive: archive.add(sys.argv[2], "kontiki")' "$shared/release/$archive" "$shared/new"
-    (cd "$shared/release" && sha256sum "$archive" >SHA256SUMS)
+    for format in ${formats[worker]:-} ${KONTIKI_DOCS_FULL:+${formats[second]:-}}; do
+        package old 1.0.0 "$format" "$shared/old"
+        package new 2.0.0 "$format" "$shared/release"
+    done
+    (cd "$shared/release" && sha256sum kontiki* >SHA256SUMS)
 }
 
-# While /run/refuse exists, the service of this host does not start with the new program.
+# While /run/refuse exists, the service of this host does not start with the new program at this path.
 start_ssh() {
     mkdir -p /run/sshd /usr/local/faults
     cat >/usr/local/faults/systemctl <<END
 #!/bin/sh
-if [ -e /run/refuse ] && [ "\$*" = "restart kontiki" ] && cmp -s $program $shared/new/kontiki; then set -- stop kontiki; fi
+if [ -e /run/refuse ] && [ "\$*" = "restart kontiki" ] && cmp -s $1 $shared/new/kontiki; then set -- stop kontiki; fi
+[ "\$1" != is-active ] || exec kill -0 "\$(cat /run/kontiki.pid)"
 exec $(command -v systemctl) "\$@"
 END
     chmod +x /usr/local/faults/systemctl
@@ -65,6 +104,11 @@ prepare() {
         systemctl start containerd
         eventually ctr "${image[@]}"
     fi
+    local format=${formats[$(hostname)]:-} installer=$shared/old/kontiki installed=$program
+    if [ -n "$format" ]; then
+        install_package "$format"
+        installer=/usr/bin/kontiki installed=/usr/bin/kontiki
+    fi
     case $(hostname) in
         first)
             make_release
@@ -76,12 +120,12 @@ prepare() {
             cp /var/lib/kontiki/server/*-token "$shared"
             ;;
         worker | spare)
-            "$shared/old/kontiki" install agent "${join[@]}" "$shared/agent-token"
+            "$installer" install agent "${join[@]}" "$shared/agent-token"
             ;;
-        *) "$shared/old/kontiki" install server "${join[@]}" "$shared/join-token" ;;
+        *) "$installer" install server "${join[@]}" "$shared/join-token" ;;
     esac
     if [ -n "$old" ] && [ -S $own ]; then ctr --address $own "${image[@]}"; fi
-    start_ssh
+    start_ssh $installed
 }
 
 start_pod() {
@@ -97,6 +141,7 @@ short() {
     gives 7 "server $first cannot roll back" rollback
     gives 0 "backup * written*server $first upgraded*node worker upgraded*2 of 2 hosts" apply "$shared/release"
     run new first worker
+    recorded 2.0.0 worker
 }
 
 refusals() {
@@ -104,6 +149,11 @@ refusals() {
     gives 9 'cannot reach node worker with SSH' apply "$shared/release" --host worker=absent@10.0.0.12
     gives 7 'does not identify itself as server second' apply "$shared/release" --host second=10.0.0.14
     (flock 9 && gives 7 'another command is upgrading' apply "$shared/release") 9>/run/kontiki-upgrade.lock
+    if [ -z "$old" ]; then
+        cp -Rs "$shared/release" /run/part
+        sed -i /rpm/d /run/part/SHA256SUMS
+        gives 6 'the release has no single package*.rpm' apply /run/part
+    fi
     on third systemctl stop kontiki
     gives 7 'server third' apply "$shared/release"
     on third $program install server --no-check
@@ -113,6 +163,15 @@ refusals() {
 }
 
 # A host on which the new program does not start returns by itself, and no later host is changed.
+package_failure() {
+    on second touch /run/refuse
+    gives 1 'cannot upgrade server second*runs the previous program again*0 of 4 hosts are upgraded' apply "$shared/release"
+    run old second
+    recorded 1.0.0 second
+    on second rm /run/refuse
+    PATIENCE=300 eventually kontiki upgrade plan
+}
+
 failure() {
     on third touch /run/refuse
     gives 1 'cannot upgrade server third*runs the previous program again*1 of 4 hosts are upgraded' apply "$shared/release"
@@ -137,6 +196,8 @@ resumption() {
     gives 9 'cannot download*404' apply $url/none --sha256 "${sum%% *}"
     gives 0 "server $first upgraded*node worker upgraded*4 of 4 hosts" apply $url --sha256 "${sum%% *}" "${access[@]}"
     run new first second third worker
+    recorded 2.0.0 second
+    recorded 2.0.0 worker
     gives 0 '4 of 4 hosts' apply "$shared/release"
     [ "$(on second cat /run/kontiki.pid)" = "$process" ]
     # The way back also works with a server that is down.
@@ -147,6 +208,13 @@ back() {
     gives 0 "node worker rolled back*server $first rolled back*hosts run their previous program" rollback
     run old first worker ${KONTIKI_DOCS_FULL:+second third}
     [ "$(container)" = "$(cat "$shared/container")" ]
+    recorded 1.0.0 worker
+    [ -n "${KONTIKI_DOCS_FULL:-}" ] && [ -z "$old" ] || return 0
+    # The package manager can upgrade what the way back has installed, and the service follows it.
+    recorded 1.0.0 second
+    on second rpm --upgrade "$shared"/release/*.rpm
+    on worker dpkg --install "$shared"/release/*.deb
+    eventually run new second worker
 }
 
 . tests/nodes/docs/upgrade_load.sh

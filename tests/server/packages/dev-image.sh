@@ -27,10 +27,10 @@ name=kontiki-dev-${0##*/}
 container() { runc --root "$0/state" "$@"; }
 trap 'container delete --force "$name"; cat log' EXIT
 container create --pid-file pid "$name" >log 2>&1
-ip link add published type veth peer name eth0 netns "$(cat pid)"
+ip link add published type veth peer name inside netns "$(cat pid)"
 ip address add 192.0.2.1/30 dev published
 ip link set published up
-nsenter --net -t "$(cat pid)" sh -c 'ip address add 192.0.2.2/30 dev eth0 && ip link set eth0 up'
+nsenter --net -t "$(cat pid)" sh -c 'ip address add 192.0.2.2/30 dev inside && ip link set inside up'
 container start "$name"
 grep -q '^CapBnd:.0*$' "/proc/$(cat pid)/status"
 

@@ -1,4 +1,4 @@
-//! Reads a release from a folder or a URL, and verifies its archives.
+//! Reads a release from a folder or a URL, and verifies its archives and packages.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -25,6 +25,9 @@ pub struct Release {
     pub version: String,
     /// The checksum of the archive for each processor.
     sums: BTreeMap<String, String>,
+    /// The text of SHA256SUMS.
+    list: String,
+    /// The downloaded files by their names.
     verified: BTreeMap<String, File>,
 }
 
@@ -40,49 +43,81 @@ impl Release {
         let file = fetch(source, SUMS, SUMS_BYTES_MAX)?;
         file.take(SUMS_BYTES_MAX).read_to_end(&mut bytes).step("cannot read SHA256SUMS")?;
         let id = verify(SUMS, &bytes[..], pinned)?;
-        let (version, sums) = archives(&String::from_utf8_lossy(&bytes)).map_err(|why| {
+        let list = String::from_utf8_lossy(&bytes).into_owned();
+        let (version, sums) = archives(&list).map_err(|why| {
             Failure::new(Code::Usage, format!("{source} is not a release")).why(why).fix(
                 "name a directory with SHA256SUMS and the files kontiki-VERSION-PROCESSOR.tar.gz of one version",
             )
         })?;
-        Ok(Self { source: source.to_owned(), id, version, sums, verified: BTreeMap::new() })
+        Ok(Self { source: source.to_owned(), id, version, sums, list, verified: BTreeMap::new() })
     }
 
     /// The archive for a processor as `uname -m` names it, and its checksum. It is downloaded once.
     pub fn archive(&mut self, machine: &str) -> Result<(File, String), Failure> {
-        let processor = match machine {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
-        let sum = self.sums.get(processor).ok_or_else(|| {
+        let processor = processor(machine);
+        let sum = self.sums.get(processor).cloned().ok_or_else(|| {
             Failure::new(Code::NotFound, format!("the release has no archive for {processor}"))
                 .fix("name a release that was built for the processors of all hosts")
         })?;
-        let name = format!("kontiki-{}-{processor}.tar.gz", self.version);
-        let file = match self.verified.entry(processor.to_owned()) {
+        self.file(&format!("kontiki-{}-{processor}.tar.gz", self.version), sum)
+    }
+
+    /// Like [`Release::archive`], for the package in the format `deb` or `rpm`.
+    pub fn package(&mut self, machine: &str, format: &str) -> Result<(File, String), Failure> {
+        let end =
+            if format == "deb" { format!("_{}.deb", processor(machine)) } else { format!(".{machine}.rpm") };
+        let found = Vec::from_iter(entries(&self.list).filter(|(name, _)| name.ends_with(&end)));
+        let [(name, sum)] = &found[..] else {
+            return Err(Failure::new(
+                Code::NotFound,
+                format!("the release has no single package kontiki*{end}"),
+            )
+            .why(format!("a host was installed from a .{format}, and SHA256SUMS lists {}", found.len()))
+            .fix("name a whole release, or leave the host out with --skip"));
+        };
+        let (name, sum) = ((*name).to_owned(), sum.clone());
+        self.file(&name, sum)
+    }
+
+    fn file(&mut self, name: &str, sum: String) -> Result<(File, String), Failure> {
+        let file = match self.verified.entry(name.to_owned()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
-                let file = fetch(&self.source, &name, ARCHIVE_BYTES_MAX)?;
-                verify(&name, &file, Some(sum))?;
+                let file = fetch(&self.source, name, ARCHIVE_BYTES_MAX)?;
+                verify(name, &file, Some(&sum))?;
                 place.insert(file)
             }
         };
-        Ok((file.rewind().and_then(|()| file.try_clone()).step(&format!("cannot read {name}"))?, sum.clone()))
+        Ok((file.rewind().and_then(|()| file.try_clone()).step(&format!("cannot read {name}"))?, sum))
     }
+}
+
+/// Debian's name for a processor.
+fn processor(machine: &str) -> &str {
+    match machine {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+/// The names and checksums of Kontiki's files in the text of SHA256SUMS.
+fn entries(text: &str) -> impl Iterator<Item = (&str, String)> {
+    let is_plain =
+        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".+-_~".contains(&byte));
+    let lines = text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.split_once(' '));
+    lines
+        .map(|(sum, name)| (name.trim_matches([' ', '*']), sum.to_lowercase()))
+        .filter(move |(name, _)| name.starts_with("kontiki") && is_plain(name))
 }
 
 /// The version and the checksums of the archives in the text of SHA256SUMS.
 fn archives(text: &str) -> Result<(String, BTreeMap<String, String>), &'static str> {
     let mut versions: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
-    let is_plain =
-        |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".+-".contains(&byte));
-    for (sum, name) in text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.split_once(' ')) {
-        let name = name.trim_matches([' ', '*']).strip_prefix("kontiki-").filter(is_plain);
-        if let Some((version, processor)) =
-            name.and_then(|name| name.strip_suffix(".tar.gz")?.rsplit_once('-'))
-        {
-            versions.entry(version.to_owned()).or_default().insert(processor.to_owned(), sum.to_lowercase());
+    for (name, sum) in entries(text) {
+        let name = name.strip_prefix("kontiki-").and_then(|name| name.strip_suffix(".tar.gz"));
+        if let Some((version, processor)) = name.and_then(|name| name.rsplit_once('-')) {
+            versions.entry(version.to_owned()).or_default().insert(processor.to_owned(), sum);
         }
     }
     let first = versions.pop_first().ok_or("its SHA256SUMS lists no archive")?;
