@@ -6,7 +6,7 @@ install -D /usr/bin/redis-check-rdb image/bin/redis-server
 install /usr/bin/redis-cli image/bin/
 ldd image/bin/* | grep -o '[[:space:]]/[^ ]*' | xargs -n 1 | sort -u | xargs cp -L --parents -t image
 python3 "$REPOSITORY/examples/images/mkimage.py" redis.tar example.com/redis:1 image
-cluster image load redis.tar
+"$KONTIKI" image push -q redis.tar >/dev/null
 apply apps/v1 StatefulSet redis "spec: {selector: {matchLabels: {app: redis}},
   template: {metadata: {labels: {app: redis}}, spec: {containers: [{name: redis, image: 'example.com/redis:1',
     command: [redis-server, --dir, /data, --appendonly, 'yes', --appendfsync, always],
@@ -33,3 +33,6 @@ shows '0' field pod/redis-0 '..restartCount'
 cluster kill --containers "$node"
 cluster restart "$node"
 counts 4
+
+# shellcheck source=tests/nodes/scenarios/push.sh
+. "$HERE/push.sh"
