@@ -68,16 +68,17 @@ impl Route {
     }
 
     pub(in crate::remote) async fn connect(&self, host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
+        let advice = |why: String| format!("{why}; to bypass it, add {host} to NO_PROXY");
         let proxy = match self {
             Self::Preferring(proxy, was_bypassed) if !is_direct(host, port) => {
-                return proxy.tunnel_or_direct(host, port, was_bypassed).await;
+                return proxy.tunnel_or_direct(host, port, was_bypassed).await.map_err(advice);
             }
             Self::Direct | Self::Preferring(..) => None,
             Self::OfServer => for_host(host, port),
-            Self::Through(proxy) => Some(proxy.clone()),
+            Self::Through(proxy) => return proxy.tunnel(host, port).await,
         };
         match proxy {
-            Some(proxy) => proxy.tunnel(host, port).await,
+            Some(proxy) => proxy.tunnel(host, port).await.map_err(advice),
             None => Ok(Box::new(dial(host, port).await.map_err(|error| error.to_string())?)),
         }
     }
@@ -201,7 +202,7 @@ impl Proxy {
         let code = head.split(|byte| *byte == b' ').nth(1).and_then(|code| code.get(..3));
         match code.and_then(|code| http::StatusCode::from_bytes(code).ok()) {
             Some(code) if code.is_success() && head.len() < HEAD_MAX => Ok(stream),
-            Some(code) => Err(io::Error::other(format!("{code}; to bypass it, add {host} to NO_PROXY"))),
+            Some(code) => Err(io::Error::other(code.to_string())),
             None => Err(io::Error::other("its answer is not HTTP")),
         }
     }
