@@ -80,8 +80,13 @@ fn volumes_have_the_paths_of_the_kubelet_and_can_be_nested_and_shared() -> Resul
     play("layout", 0)
 }
 
+/// The stage `images` of `./x test full` runs it.
 #[test]
 fn images_are_pushed_and_shared_without_trusting_tenants_or_nodes() -> Result<()> {
+    if std::env::var_os("KONTIKI_FULL").is_none_or(|value| value.is_empty()) {
+        skipped::report!("KONTIKI_FULL is not set");
+        return Ok(());
+    }
     play("images", 1)
 }
 
@@ -191,6 +196,11 @@ fn the_published_flannel_connects_pods() -> Result<()> {
 #[test]
 fn network_a_node_behind_nat_serves_logs_exec_and_ports_through_every_server() -> Result<()> {
     play_in("ipv4", "nat", (3, 1))
+}
+
+#[test]
+fn streams_deliver_their_last_byte_to_slow_readers() -> Result<()> {
+    play("streams", 0)
 }
 
 #[test]
