@@ -61,16 +61,17 @@ cluster restart server-0
 # Only a rotation of the authorities waits for the witness.
 cluster kill witness-0
 shows '*witness witness-0 (172.30.0.21:6444) is unreachable*' status_on server-0
-k secrets rotate-key >/dev/null
-shows '*these keys are still needed*' ends 7 k secrets prune-keys
-k cert rotate-token-key >/dev/null
-k cert rotate-ca >/dev/null 2>&1 &
-shows '*new, trusted*witness*172.30.0.21*has not taken the last step*' k cert rotate-ca --status
+admin secrets rotate-key >/dev/null
+shows '*these keys are still needed*' ends 7 admin secrets prune-keys
+admin cert rotate-token-key >/dev/null
+admin cert rotate-ca >rotation.log 2>&1 &
+shows '*new, trusted*witness*172.30.0.21*has not taken the last step*' admin cert rotate-ca --status
 cluster restart witness-0
-wait $! || [ $? = 7 ]
-eventually k cert rotate-ca
+# The command has ended, or has given the witness up before.
+wait $! || shows '*the rotation has stopped*' cat rotation.log
+eventually admin cert rotate-ca
 [ "$(authorities)" = 2 ]
-eventually k cert rotate-ca --finish --force
+eventually admin cert rotate-ca --finish --force
 cmp witness-0/witness/pki/peer-ca.crt server-0/server/pki/peer-ca.crt
 openssl verify -CAfile server-0/server/pki/peer-ca.crt witness-0/witness/pki/peer.pem >/dev/null
 keyless
