@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(path(b"\x83\x44\x04/a/B\x41\x09/k/k.sock"), found("/a/B"));
         assert_eq!(path(b"\x83\xbf\xbe"), found("/a/B"));
         // The name comes from the entry 63, and the value is compressed.
-        assert_eq!(path(b"\x7f\x00\x83\x60\x76\x17"), found("/a/e"));
+        assert_eq!(path(b"\x7f\x00\x83\x60\x6c\x17"), found("/a/e"));
         assert_eq!(path(b"\xbe"), found("/a/e"));
         assert_eq!(path(b"\x20\x00\x05:path\x02/c\x10\x01x\x02/d"), found("/c"));
         assert_eq!(path(b"\x04\x82\xff\xff"), found("/"));
