@@ -12,7 +12,7 @@ use super::survey::{API_SERVER, CONTROLLERS, Host, SCHEDULER, Survey};
 /// The flags that the import carries over, or that only connect the programs of the source with each other. `NAME=VALUE` is
 /// harmless only with this value, and `*` matches any text.
 const HARMLESS: [(&str, &str); 5] = [
-    ("", "agent-token* data-dir node-name server service-node-port-range token token-file"),
+    ("", "agent-token* config data-dir node-name server service-node-port-range token token-file"),
     (
         API_SERVER,
         "advertise-address allow-privileged=true api-audiences authorization-mode=Node,RBAC bind-address=0.0.0.0 cert-dir \
