@@ -155,6 +155,12 @@ impl Peers {
     pub async fn announce(&self, wanted: &PodImage, offer: &Offer, image: &Image) {
         let has_it = image.repo_digests.iter().any(|name| name.ends_with(&offer.digest));
         if has_it && !offer.nodes.contains(&self.node) {
+            // containerd does not fetch a layer whose files it has from a blob in another compression.
+            if let Err(error) = self.download(wanted, offer).await {
+                let digest = &offer.digest;
+                tracing::warn!(digest, %error, "cannot share an image, because a layer is not in the content store");
+                return;
+            }
             let target = format!("announce?{}&digest={}", wanted.0, offer.digest);
             if let Err(error) = self.ask::<serde::de::IgnoredAny>(Method::POST, &target, RESPONSE_MAX).await {
                 tracing::warn!(%error, "failed to announce an image to the other nodes");
