@@ -63,6 +63,12 @@ impl Recover {
         if let Some(witness) = newer {
             survivor.check_keys(&witness)?;
             tell("\nThe witness has newer data, which replaces that of the server.\n")?;
+            if !survivor.data.is_continued_by(&witness.data) {
+                tell(
+                    "The server is too far behind to continue its history, so the history is deleted. To undelete something\n\
+                     later, copy the data directory of the server first.\n",
+                )?;
+            }
             survivor.data.adopt(witness.data);
         }
         tell(&consequences(&survivor))?;

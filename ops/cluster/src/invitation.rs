@@ -28,8 +28,10 @@ pub(crate) const TYPE: &str = "kontiki/server-invitation";
 pub(crate) const PREFIX: &str = "kontiki-invitation-";
 /// The key of the Secret, and the annotation of the Lease, with the number of uses so far.
 const USED: &str = "used";
-/// The annotation of the Lease with the holder that has used the token last.
+/// The annotation of the Lease with the holder that has used the token last, and the second of that use.
 const CLAIMANT: &str = "claimant";
+/// For so long, that holder may repeat its request. Later, it may have been removed from the cluster.
+const REPEAT_SECONDS: i64 = 600;
 /// The value of the key `role` in the Secret of a token for witnesses.
 const WITNESS: &str = "witness";
 /// How often, and after which pause, a seal that does not fit is read again: another server may be between its two writes.
@@ -145,7 +147,8 @@ impl Issuer {
                 Invitation::of(&secret, lease.as_ref()).filter(|found| proves("proof", &found.terms()));
             let Some(mut invitation) = invitation else { return Ok(Redemption::Unknown) };
             let last = lease.as_ref().and_then(|lease| lease.annotations.get(CLAIMANT));
-            let is_repeated = last.is_some_and(|last| claimant == Some(last.as_str()));
+            let is_repeated =
+                last.zip(claimant).is_some_and(|(last, own)| repeats(last, own, Timestamp::now()));
             invitation.used = invitation.used.saturating_sub(usize::from(is_repeated));
             if !invitation.is_usable(Timestamp::now()) {
                 return Ok(Redemption::Ended("it has expired or is used up"));
@@ -175,7 +178,7 @@ impl Issuer {
         let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": name, "uid": secret_uid});
         let mut metadata = json!({"annotations": {USED: used.to_string()}});
         if let Some(claimant) = claimant {
-            metadata["annotations"][CLAIMANT] = claimant.into();
+            metadata["annotations"][CLAIMANT] = format!("{claimant} {}", Timestamp::now().as_second()).into();
         }
         // Without its Lease, a token of an older version would be valid again.
         if token.is_sealed() {
@@ -197,10 +200,28 @@ impl Issuer {
     }
 }
 
+/// Whether a request repeats the use that the annotation [`CLAIMANT`] describes.
+fn repeats(last: &str, claimant: &str, now: Timestamp) -> bool {
+    let second = last.strip_prefix(claimant).and_then(|rest| rest.strip_prefix(' ')?.parse::<i64>().ok());
+    second.is_some_and(|second| now.as_second().saturating_sub(second) <= REPEAT_SECONDS)
+}
+
 fn name(token: &JoinToken) -> String {
     format!("{PREFIX}{}", token.id())
 }
 
 fn text(secret: &Secret, key: &str) -> Option<String> {
     String::from_utf8(secret.data.as_ref()?.get(key)?.0.clone()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_holder_repeats_a_use_and_only_for_ten_minutes() {
+        for (claimant, second, expected) in [("ab", 1600, true), ("ab", 1601, false), ("a", 1000, false)] {
+            assert_eq!(repeats("ab 1000", claimant, Timestamp::from_second(second).unwrap()), expected);
+        }
+    }
 }

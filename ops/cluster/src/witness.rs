@@ -31,6 +31,9 @@ pub use supervision::Supervision;
 pub const FOLDER: &str = "witness";
 /// The file that exists while the witness runs and has a vote. `kontiki install` waits for it.
 pub const READY: &str = "ready";
+/// The file beside the certificate that says that its member may have voted. The certificate has the id of the member, so it must
+/// not be used without the log.
+const VOTED: &str = "pki/voted";
 /// Number of requests of servers that are answered at the same time.
 const REQUESTS_MAX: usize = 16;
 
@@ -108,6 +111,9 @@ impl Witness {
     /// The socket cannot be used, or the cluster does not admit the witness.
     pub async fn start(&self, store: &Store, stop: &CancellationToken) -> Result<(), Failure> {
         self.peers.keep()?;
+        if !self.dir.join(VOTED).exists() {
+            write_private(&self.dir.join(VOTED), "")?;
+        }
         data_dir::note_version(&self.dir);
         let checks = WitnessChecks::new(store.clone(), self.dir.clone(), self.name.clone(), &self.peers);
         let answering = answer(store.summaries().requests(), checks, self.credentials.clone());
@@ -140,7 +146,7 @@ impl Witness {
 
 /// Refuses a witness that has lost a part of its log. It would vote as if it had confirmed nothing.
 fn check_log(dir: &Path, member: MemberId) -> Result<(), Failure> {
-    if !peers::has_joined(dir) {
+    if !peers::has_joined(dir) && !dir.join(VOTED).exists() {
         return Ok(());
     }
     let is_filled = |name| std::fs::read_dir(dir.join(name)).is_ok_and(|mut files| files.next().is_some());
@@ -181,4 +187,17 @@ async fn answer(
         let _ = reply.send(answer.unwrap_or_default().into());
     });
     tokio::join!(answering.boxed(), runtime::panics::retrying("status", || checks.sample()).boxed());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_that_has_voted_is_not_used_without_its_log() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(check_log(dir.path(), MemberId(7)).is_ok());
+        write_private(&dir.path().join(VOTED), "").unwrap();
+        assert!(check_log(dir.path(), MemberId(7)).is_err());
+    }
 }

@@ -126,6 +126,12 @@ impl StoppedMember {
         infos(&self.contents.membership)
     }
 
+    /// Whether a member with a newer log still has all changes since the last one of this member. Otherwise the history of this
+    /// member has a gap after [`Self::adopt`], and begins again.
+    pub fn is_continued_by(&self, newer: &Self) -> bool {
+        self.state().revision() >= newer.state().history().oldest()
+    }
+
     /// Lets [`Self::force_new_cluster`] use the state of a member with a newer log, such as a witness. Nothing is written.
     pub fn adopt(&mut self, newer: Self) {
         let terms = [self.vote, newer.vote].into_iter().flatten().map(|vote| vote.leader_id.term);

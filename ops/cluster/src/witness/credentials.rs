@@ -244,9 +244,8 @@ mod tests {
         let mut witness = enrolled(dir.path(), &server);
         let (cluster, old) = (witness.material.cluster(), server.grant());
         server.peers.introduce(PeerMaterial::successor(&server.peers, now).unwrap());
-        let steps: [(fn(&mut Lineage), bool); 3] =
-            [(|_| {}, false), (Lineage::switch, true), (Lineage::finish, false)];
-        for (step, renews) in steps {
+        let steps: [fn(&mut Lineage); 3] = [|_| {}, Lineage::switch, Lineage::finish];
+        for (step, renews) in steps.into_iter().zip([false, true, false]) {
             step(&mut server.peers);
             server.step += 1;
             assert_eq!(visit(&mut witness, &server, now), renews, "step {}", server.step);

@@ -89,7 +89,8 @@ impl Supervision {
     async fn visit(&self, witness: &MemberInfo) -> Result<(), Failure> {
         let authorities = Authorities::read(&self.dir).step("cannot read the peer CA")?;
         let mut receipt = self.send(witness, &authorities.grant()).await?;
-        self.publish(witness.id, &receipt.name).await?;
+        // A refused write must not stop the renewal.
+        let published = self.publish(witness.id, &receipt.name).await;
         if let Some(key) = &receipt.public_key {
             let grant = authorities.certify(witness.id, key).step("cannot sign the key of the witness")?;
             receipt = self.send(witness, &grant).await?;
@@ -99,16 +100,15 @@ impl Supervision {
             Receipt { public_key: Some(_), .. } => {
                 Err(Failure::new(Code::Conflict, "the witness asks for another certificate"))
             }
-            _ if authorities.step == 0 => Ok(()),
-            _ => {
-                signing::confirm_witness(
-                    (&self.client, &self.store),
-                    witness.id,
-                    authorities.step,
-                    &authorities.peers,
-                )
-                .await
-            }
+            _ if authorities.step == 0 => published,
+            _ => signing::confirm_witness(
+                (&self.client, &self.store),
+                witness.id,
+                authorities.step,
+                &authorities.peers,
+            )
+            .await
+            .and(published),
         }
     }
 
