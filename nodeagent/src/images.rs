@@ -13,6 +13,7 @@ mod content;
 mod hosts;
 mod keeping;
 mod keyring;
+mod lookups;
 mod names;
 mod peers;
 mod providers;
@@ -32,7 +33,7 @@ use proto::cri::{AuthConfig, Image};
 use tokio::sync::OnceCell;
 
 pub use content::{Chunks, ContentError};
-pub use reference::shown;
+pub use reference::{is_pushed, shown};
 pub use registries::Tls as RegistryTls;
 pub use registries::endpoints::{ImageName, ManifestSource, PullLogin};
 pub use sources::{HOSTS_DIR, ImageFiles, ImageSources, PROVIDERS_DIR};
@@ -51,6 +52,7 @@ use crate::model::spec;
 use crate::model::waiting::{Pull, Waiting};
 use crate::objects::Objects;
 use crate::runtime::{Runtime, RuntimeError};
+use crate::settings::Kubelet;
 use crate::state::State;
 
 /// Number of different errors that the message of a failed pull contains.
@@ -81,6 +83,7 @@ pub struct RequiredImage<'a> {
 #[derive(Clone, Copy)]
 pub struct ImageSettings<'a> {
     pub sources: &'a ImageSources,
+    pub kubelet: &'a Kubelet,
     pub runtime_endpoint: &'a str,
     /// How users bring an image to this node if it cannot be pulled.
     pub advice: Option<&'a str>,
@@ -130,10 +133,15 @@ impl Images {
         state: State,
         (objects, recorder): (Objects, Recorder),
     ) -> Self {
-        let ImageSettings { sources, runtime_endpoint: endpoint, advice, cluster } = settings;
+        let ImageSettings { sources, kubelet, runtime_endpoint: endpoint, advice, cluster } = settings;
         let socket = PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
         let peers = |(client, node, architecture): (&kube::Client, &str, &str)| {
-            Arc::new(Peers::new(client.clone(), (node, architecture), (Arc::clone(&runtime), &socket)))
+            Arc::new(Peers::new(
+                client.clone(),
+                (node, architecture),
+                (Arc::clone(&runtime), &socket),
+                (state.clone(), kubelet),
+            ))
         };
         Images {
             peers: cluster.map(peers),

@@ -246,6 +246,7 @@ async fn shared(
             facts.architecture.as_str(),
         )),
         sources: &options.images,
+        kubelet: &options.kubelet,
         runtime_endpoint: &options.runtime_endpoint,
         advice: options.image_advice.as_deref(),
     };

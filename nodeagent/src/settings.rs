@@ -16,8 +16,8 @@ use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::Taint;
 use serde::Deserialize;
 
-use self::values::{Amount, Bytes, Cpus, NodeMemory, Reservation, Time};
-pub(crate) use self::values::{CpuPolicy, MemoryPolicy, Signal, TopologyPolicy, TopologyScope};
+pub(crate) use self::values::{Amount, CpuPolicy, MemoryPolicy, Signal, TopologyPolicy, TopologyScope};
+use self::values::{Bytes, Cpus, NodeMemory, Reservation, Time};
 
 /// The settings of the node agent that upstream's kubelet reads from a file, too. docs/reference/kubelet-configuration.md
 /// describes them.

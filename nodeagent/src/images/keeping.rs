@@ -4,7 +4,7 @@
 //! blob has a lease of its own until an image needs it. That lease also records which namespace has sent it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use api_objects::images::manifest::Manifest;
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::content::messages::Lease;
 use super::content::{self, CONTENT, Chunks, ContentError, ContentStore, EXPIRY};
 use crate::runtime::{Runtime, RuntimeError};
+use crate::settings::{Amount, Kubelet, Signal};
 
 /// The labels of the lease of an upload: the namespace that has sent it, its digest and its size.
 const UPLOADER: &str = "kontiki.local/uploader";
@@ -27,7 +28,7 @@ const FLAT: &str = "containerd.io/gc.flat";
 const UPLOAD_KEPT: SignedDuration = SignedDuration::from_hours(6);
 /// Number of uploads of a namespace that belong to no image.
 const UPLOADS_MAX: usize = 4 * BLOBS_MAX;
-/// The space that a blob must leave on the disk.
+/// The space that a blob must leave on the disk, in addition to that below which the node evicts pods.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 /// How long an image stays that the servers do not list for this node. They list it only after the copy is complete.
 const UNLISTED_MAX: Duration = Duration::from_secs(14 * 60);
@@ -39,13 +40,42 @@ pub struct Keeper {
     runtime: Arc<dyn Runtime>,
     /// Since when each image is not listed.
     unlisted: Arc<Mutex<BTreeMap<String, Instant>>>,
-    /// Each copy that is being received has a clone.
-    receiving: Arc<()>,
+    transfers: Arc<Transfers>,
+    /// The free space below which the node evicts pods.
+    thresholds: Vec<Amount>,
+}
+
+/// A blob that is being received. It counts with its whole size until it is dropped.
+struct Transfer {
+    /// `None` for a copy from another node.
+    uploader: Option<String>,
+    size: u64,
+}
+
+#[derive(Default)]
+struct Transfers(Mutex<Vec<Weak<Transfer>>>);
+
+impl Transfers {
+    /// Also returns the sizes of the earlier transfers: of all, and of those of the same uploader.
+    fn begin(&self, uploader: Option<&str>, size: u64) -> (Arc<Transfer>, u64, u64) {
+        let transfer = Arc::new(Transfer { uploader: uploader.map(str::to_owned), size });
+        let mut all = self.0.lock().expect("no panic while held");
+        all.retain(|other| other.strong_count() > 0);
+        let earlier = Vec::from_iter(all.iter().filter_map(Weak::upgrade));
+        all.push(Arc::downgrade(&transfer));
+        let own = total(earlier.iter().filter(|other| other.uploader == transfer.uploader));
+        (transfer, total(earlier.iter()), own)
+    }
+
+    fn running(&self) -> Vec<Arc<Transfer>> {
+        self.0.lock().expect("no panic while held").iter().filter_map(Weak::upgrade).collect()
+    }
 }
 
 impl Keeper {
-    pub fn new(store: ContentStore, runtime: Arc<dyn Runtime>) -> Self {
-        Self { store, runtime, unlisted: Arc::default(), receiving: Arc::default() }
+    pub fn new(store: ContentStore, runtime: Arc<dyn Runtime>, settings: &Kubelet) -> Self {
+        let thresholds = thresholds(settings);
+        Self { store, runtime, unlisted: Arc::default(), transfers: Arc::default(), thresholds }
     }
 
     /// The blobs that a namespace has uploaded, and that belong to no image yet.
@@ -66,23 +96,19 @@ impl Keeper {
         blob: &Blob,
         chunks: Chunks,
     ) -> Result<(), ContentError> {
-        let check_limits = || async {
-            let mut others = self.upload_leases(uploader).await?;
-            others.retain(|(_, other)| other.digest != blob.digest);
-            let bytes = others.iter().fold(blob.size, |sum, (_, other)| sum.saturating_add(other.size));
-            if bytes > bytes_max || others.len() >= UPLOADS_MAX {
-                return Err(ContentError::NoRoom(format!(
-                    "the unfinished pushes of the namespace would have more than {bytes_max} bytes or {UPLOADS_MAX} \
-                     blobs; they expire after {UPLOAD_KEPT:#}"
-                )));
-            }
-            Ok(())
-        };
-        check_limits().await?;
-        self.check_room(blob.size).await?;
+        // A transfer is dropped only after its lease exists, so each upload is counted.
+        let (_transfer, of_all, of_uploader) = self.transfers.begin(Some(uploader), blob.size);
+        let mut others = self.upload_leases(uploader).await?;
+        others.retain(|(_, other)| other.digest != blob.digest);
+        let sizes = others.iter().map(|(_, other)| other.size).chain([of_uploader]);
+        if sizes.fold(blob.size, u64::saturating_add) > bytes_max || others.len() >= UPLOADS_MAX {
+            return Err(ContentError::NoRoom(format!(
+                "the unfinished pushes of the namespace would have more than {bytes_max} bytes or {UPLOADS_MAX} \
+                 blobs; they expire after {UPLOAD_KEPT:#}"
+            )));
+        }
+        self.check_disk(blob.size.saturating_add(of_all)).await?;
         let _written = self.store.write(blob, chunks).await?;
-        // Other uploads may have ended meanwhile.
-        check_limits().await?;
         let hash = content::digest(Sha256::new_with_prefix(format!("{uploader} {}", blob.digest)));
         let id = format!("kontiki-upload-{}", &hash[hash.len() - 48..]);
         let labels = [
@@ -131,8 +157,8 @@ impl Keeper {
 
     /// Stores a blob that [`Keeper::keep`] has returned.
     pub async fn receive(&self, blob: &Blob, chunks: Chunks) -> Result<(), ContentError> {
-        let _receiving = Arc::clone(&self.receiving);
-        self.check_room(blob.size).await?;
+        let (_transfer, of_all, _) = self.transfers.begin(None, blob.size);
+        self.check_disk(blob.size.saturating_add(of_all)).await?;
         self.store.write(blob, chunks).await.map(drop)
     }
 
@@ -146,21 +172,26 @@ impl Keeper {
         }
     }
 
-    /// Fails unless the disk of the images has room for this number of bytes.
+    /// Fails unless the disk of the images has room for this number of bytes, and for the blobs that are being received.
     pub async fn check_room(&self, bytes: u64) -> Result<(), ContentError> {
+        let receiving = total(self.transfers.running().iter());
+        self.check_disk(bytes.saturating_add(receiving)).await
+    }
+
+    async fn check_disk(&self, bytes: u64) -> Result<(), ContentError> {
         let folder =
             self.runtime.image_disk().await?.and_then(|disk| disk.fs_id).unwrap_or_default().mountpoint;
-        match crate::usage::disk::file_system(folder.as_ref()) {
-            Some(disk) if disk.available < bytes.saturating_add(FREE_BYTES_MIN) => {
-                Err(ContentError::NoRoom(format!(
-                    "the disk of its images has {} MiB free, and needs {} MiB and a reserve of {} MiB",
-                    disk.available >> 20,
-                    bytes >> 20,
-                    FREE_BYTES_MIN >> 20
-                )))
-            }
-            _ => Ok(()),
+        let Some(disk) = crate::usage::disk::file_system(folder.as_ref()) else { return Ok(()) };
+        let reserve = reserve(&self.thresholds, disk.capacity);
+        if disk.available >= bytes.saturating_add(reserve) {
+            return Ok(());
         }
+        Err(ContentError::NoRoom(format!(
+            "the disk of its images has {} MiB free, and needs {} MiB and a reserve of {} MiB",
+            disk.available >> 20,
+            bytes >> 20,
+            reserve >> 20
+        )))
     }
 
     /// The digests of the images that this node keeps. Also ends expired uploads, which containerd collects only when it is busy.
@@ -179,7 +210,7 @@ impl Keeper {
 
     /// Gives up those of `kept` that have not been `listed` for some time.
     pub async fn release(&self, kept: &[String], listed: &[String]) -> Result<(), RuntimeError> {
-        if Arc::strong_count(&self.receiving) > 1 {
+        if self.transfers.running().iter().any(|transfer| transfer.uploader.is_none()) {
             self.unlisted().clear();
         }
         let overdue = overdue(&mut self.unlisted(), (kept, listed), Instant::now());
@@ -226,6 +257,21 @@ impl Keeper {
     }
 }
 
+fn total<'a>(transfers: impl Iterator<Item = &'a Arc<Transfer>>) -> u64 {
+    transfers.map(|transfer| transfer.size).fold(0, u64::saturating_add)
+}
+
+/// Images and pods usually share a disk, so the thresholds of both count.
+fn thresholds(settings: &Kubelet) -> Vec<Amount> {
+    let all = settings.eviction_hard.iter().chain(&settings.eviction_soft);
+    let of_disks = all.filter(|(signal, _)| matches!(signal, Signal::NodeSpace | Signal::ImageSpace));
+    of_disks.map(|(_, amount)| *amount).collect()
+}
+
+fn reserve(thresholds: &[Amount], capacity: u64) -> u64 {
+    thresholds.iter().map(|amount| amount.of(capacity)).max().unwrap_or(0).saturating_add(FREE_BYTES_MIN)
+}
+
 fn is_expired(lease: &Lease) -> bool {
     let expiry = lease.labels.get(EXPIRY).and_then(|time| time.parse::<Timestamp>().ok());
     expiry.is_some_and(|expiry| expiry < Timestamp::now())
@@ -260,5 +306,24 @@ mod tests {
         assert_eq!(at(5, "a b c", "a b"), "");
         assert_eq!(at(15, "a b c d", "a"), "c");
         assert_eq!(at(30, "a b d", "a d"), "b");
+    }
+
+    #[test]
+    fn the_reserve_exceeds_the_thresholds_for_eviction() {
+        let of = |settings: Kubelet| reserve(&thresholds(&settings), 100 << 30) >> 30;
+        assert_eq!([of(Kubelet::default()), of(Kubelet::default().on_shared_disk())], [16, 1]);
+    }
+
+    #[test]
+    fn a_transfer_counts_until_it_ends() {
+        let transfers = Transfers::default();
+        let (first, _copy) = (transfers.begin(Some("a"), 1), transfers.begin(None, 10));
+        let earlier = |uploader| {
+            let (_, all, own) = transfers.begin(Some(uploader), 100);
+            (all, own)
+        };
+        assert_eq!([earlier("a"), earlier("b")], [(11, 1), (11, 0)]);
+        drop(first);
+        assert_eq!(earlier("a"), (10, 0));
     }
 }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -20,17 +19,20 @@ use prost::Message as _;
 use proto::cri::Image;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use values::percent::component;
 
 use super::content::{CONTENT, ContentError, ContentStore, TemporaryLease, messages};
 use super::keeping::Keeper;
+use super::lookups::Lookups;
 use super::names::{self, Names};
 use super::reference;
 use super::unpack::{ImageParts, unpack};
 use crate::locks::KeyedLocks;
 use crate::model::spec;
 use crate::runtime::{Runtime, RuntimeError};
+use crate::settings::Kubelet;
+use crate::state::State;
 
 /// How long a silent server delays the start of a container.
 const LOOKUP_MAX: Duration = Duration::from_secs(5);
@@ -71,8 +73,7 @@ pub struct Peers {
     /// The digests of the images that are being received.
     receiving: KeyedLocks,
     transfers: Semaphore,
-    /// Whether the last response has said that the cluster has no pushed image.
-    has_none: AtomicBool,
+    lookups: Lookups,
     announced: Mutex<BTreeSet<String>>,
 }
 
@@ -110,10 +111,11 @@ impl Peers {
         client: kube::Client,
         (node, architecture): (&str, &str),
         (runtime, socket): (Arc<dyn Runtime>, &Path),
+        (state, settings): (State, &Kubelet),
     ) -> Self {
         let store = ContentStore::new(socket);
         Self {
-            keeper: Keeper::new(store.clone(), Arc::clone(&runtime)),
+            keeper: Keeper::new(store.clone(), Arc::clone(&runtime), settings),
             client,
             node: node.to_owned(),
             architecture: architecture.to_owned(),
@@ -122,13 +124,17 @@ impl Peers {
             names: Names::new(socket),
             receiving: KeyedLocks::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),
-            has_none: AtomicBool::new(false),
+            lookups: Lookups::new(state),
             announced: Mutex::default(),
         }
     }
 
-    /// Asks whether an image was pushed. Without a response, the last one counts if it has said that none was.
+    /// Asks whether an image was pushed. A node that knows of no pushed image needs no response.
     pub async fn lookup(&self, wanted: &PodImage) -> Result<Lookup, PeerError> {
+        let began = Instant::now();
+        if self.lookups.is_paused(began) {
+            return Ok(Lookup::default());
+        }
         let lookup = match self.ask::<Lookup>(Method::GET, &format!("lookup?{}", wanted.0), LOOKUP_MAX).await
         {
             Ok(lookup) => lookup,
@@ -137,10 +143,18 @@ impl Peers {
                 status: StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND,
                 ..
             }) => Lookup::default(),
-            Err(_) if self.has_none.load(Ordering::Relaxed) => return Ok(Lookup::default()),
+            // A server looks for the pod only if the cluster has pushed images.
+            Err(error @ PeerError::Refused { status: StatusCode::CONFLICT, .. }) => {
+                self.lookups.answered(true).await;
+                return Err(error);
+            }
+            Err(_) if self.lookups.has_none() => {
+                self.lookups.failed(began, Instant::now());
+                return Ok(Lookup::default());
+            }
             Err(error) => return Err(error),
         };
-        self.has_none.store(!lookup.has_pushed, Ordering::Relaxed);
+        self.lookups.answered(lookup.has_pushed).await;
         Ok(lookup)
     }
 

@@ -41,6 +41,11 @@ impl std::fmt::Debug for ImageSources {
 }
 
 impl ImageSources {
+    /// The registries and mirrors that registries.yaml names, each with its port if it has one.
+    pub fn named_hosts(&self) -> Vec<String> {
+        self.registries.as_ref().map(Registries::named_hosts).unwrap_or_default()
+    }
+
     /// The mirrors of an image, and then its registry.
     pub fn manifest_sources(&self, name: &ImageName) -> Vec<ManifestSource> {
         self.registries.as_ref().unwrap_or(&Registries::default()).manifest_sources(name)

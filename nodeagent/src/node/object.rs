@@ -13,6 +13,7 @@ use proto::cri::Image;
 
 use crate::Options;
 use crate::host::facts::HostFacts;
+use crate::images::is_pushed;
 use crate::runtime::support::Support;
 
 /// Annotation of a node whose volumes are attached by the controllers.
@@ -199,14 +200,15 @@ fn conditions(observation: &Observation, old: &[NodeCondition]) -> Vec<NodeCondi
     .collect()
 }
 
+/// Pushed images are left out: their names and digests concern only their namespaces.
 fn images(images: &[Image]) -> Vec<ContainerImage> {
-    let mut listed: Vec<ContainerImage> = images
-        .iter()
-        .map(|image| ContainerImage {
-            names: Some(image.repo_digests.iter().chain(&image.repo_tags).take(NAMES_MAX).cloned().collect()),
-            size_bytes: i64::try_from(image.size).ok(),
-        })
-        .collect();
+    let shown = |image: &Image| {
+        let all = || image.repo_digests.iter().chain(&image.repo_tags);
+        let names = Vec::from_iter(all().filter(|name| !is_pushed(name)).take(NAMES_MAX).cloned());
+        (!names.is_empty() || all().next().is_none())
+            .then(|| ContainerImage { names: Some(names), size_bytes: i64::try_from(image.size).ok() })
+    };
+    let mut listed: Vec<ContainerImage> = images.iter().filter_map(shown).collect();
     listed.sort_by(|a, b| b.size_bytes.cmp(&a.size_bytes).then_with(|| a.names.cmp(&b.names)));
     listed.truncate(IMAGES_MAX);
     listed
@@ -222,4 +224,23 @@ pub fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
         status
     };
     still(a) != still(b)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pushed_images_are_not_listed() {
+        let image = |names: &str| Image {
+            repo_tags: names.split(' ').map(str::to_owned).collect(),
+            ..Image::default()
+        };
+        let listed =
+            images(&["pushed.kontiki.invalid/a/r/b:1", "pushed.kontiki.invalid/a/r/c:1 r/c:1"].map(image));
+        assert_eq!(
+            Vec::from_iter(listed.into_iter().map(|image| image.names)),
+            [Some(vec!["r/c:1".to_owned()])]
+        );
+    }
 }

@@ -27,6 +27,9 @@ const REPOSITORIES_MAX: usize = 1000;
 const NAMES_MAX: usize = 16;
 const CREDENTIALS_MAX: usize = 8;
 const NODES_MAX: usize = 8;
+/// Number of the repositories that the pods of one namespace have used first, and the label of a record with that namespace.
+const OF_NAMESPACE_MAX: usize = 250;
+const CREATOR: &str = "kontiki.local/first-used-in";
 /// Number of attempts to write a record that others change.
 const WRITES_MAX: usize = 4;
 
@@ -34,6 +37,8 @@ const WRITES_MAX: usize = 4;
 #[serde(default)]
 pub(crate) struct Answers {
     repository: String,
+    /// The namespace for which the record counts.
+    creator: String,
     /// The latest change comes first.
     names: Vec<Name>,
     /// The nodes that have said that they have a digest, the latest first.
@@ -63,11 +68,18 @@ impl Answers {
     }
 
     /// Applies a change to the record, and returns the result also if it cannot be written.
-    pub(crate) async fn change(cluster: &Cluster, repository: &str, change: impl Fn(&mut Self)) -> Self {
+    pub(crate) async fn change(
+        cluster: &Cluster,
+        (repository, namespace): (&str, &str),
+        change: impl Fn(&mut Self),
+    ) -> Self {
         let mut attempts = 1..WRITES_MAX;
         loop {
             let state = cluster.recent().await;
-            let (old, revision) = Self::read(&state, repository);
+            let (mut old, revision) = Self::read(&state, repository);
+            if revision.is_none() {
+                namespace.clone_into(&mut old.creator);
+            }
             let mut new = old.clone();
             change(&mut new);
             if new == old {
@@ -82,6 +94,11 @@ impl Answers {
                 }
             }
         }
+    }
+
+    /// The digests whose manifests the registry has shown.
+    pub(crate) fn digests(&self) -> Vec<String> {
+        self.names.iter().map(|name| name.digest.clone()).collect()
     }
 
     /// The image of a name, if a pod with these logins may use it.
@@ -150,18 +167,28 @@ impl Answers {
         state: &State,
         revision: Option<Revision>,
     ) -> Result<(), Refusal> {
-        if revision.is_none() && state.with_prefix(STORED_AS, SHARED).count() >= REPOSITORIES_MAX {
-            let oldest = state
-                .with_prefix(STORED_AS, SHARED)
-                .min_by_key(|entry| entry.revision)
-                .expect("counted above");
-            cluster.delete(&SECRETS, &oldest.object.key.name, oldest.revision).await?;
+        if revision.is_none() {
+            let mut all = Vec::from_iter(state.with_prefix(STORED_AS, SHARED));
+            all.sort_by_key(|entry| entry.revision);
+            let creators = Vec::from_iter(all.iter().map(|entry| {
+                entry
+                    .object
+                    .labels
+                    .iter()
+                    .find(|(name, _)| &**name == CREATOR)
+                    .map_or("", |(_, value)| &**value)
+            }));
+            if let Some(index) = displaced(&creators, &self.creator) {
+                cluster.delete(&SECRETS, &all[index].object.key.name, all[index].revision).await?;
+            }
         }
-        let secret = json!({
+        let mut secret = json!({
             "metadata": {"name": key(&self.repository)},
             "type": "kontiki.local/shared-image",
             "data": {"record": STANDARD.encode(encoded(self))},
         });
+        secret["metadata"]["labels"] = json!({});
+        secret["metadata"]["labels"][CREATOR] = self.creator.clone().into();
         cluster.write(&SECRETS, secret, revision).await
     }
 }
@@ -171,6 +198,21 @@ impl Name {
     fn has(&self, version: &str) -> bool {
         self.version == version || version.strip_prefix('@') == Some(&self.digest)
     }
+}
+
+/// The record that makes room for a new one of a namespace. `creators` are those of all records, the oldest first. A namespace
+/// loses a record only to one that has fewer.
+fn displaced(creators: &[&str], namespace: &str) -> Option<usize> {
+    let mut counts = BTreeMap::from([(namespace, 0)]);
+    for &creator in creators {
+        *counts.entry(creator).or_default() += 1;
+    }
+    if counts[namespace] < OF_NAMESPACE_MAX && creators.len() < REPOSITORIES_MAX {
+        return None;
+    }
+    let rank = |name: &str, count: usize| (count.min(OF_NAMESPACE_MAX), name == namespace);
+    let (loser, _) = counts.into_iter().max_by_key(|&(name, count)| rank(name, count))?;
+    creators.iter().position(|creator| *creator == loser)
 }
 
 /// As on a node, a credential stays accepted when its Secret gets a new password.
@@ -244,5 +286,14 @@ mod tests {
         assert_eq!(answers.offer("@y", &[]), None);
         (0..NAMES_MAX).for_each(|number| answers.learn(&format!(":v{number}"), &[], &found("z", None)));
         assert_eq!((answers.names.len(), answers.nodes.len()), (NAMES_MAX, 0));
+    }
+
+    #[test]
+    fn a_namespace_with_many_repositories_displaces_its_own() {
+        let mut creators = vec!["small"];
+        creators.extend(["large"; OF_NAMESPACE_MAX]);
+        assert_eq!([displaced(&creators, "large"), displaced(&creators, "small")], [Some(1), None]);
+        creators.extend(["a", "b", "c", "d"].into_iter().cycle().take(REPOSITORIES_MAX - creators.len()));
+        assert_eq!([displaced(&creators, "large"), displaced(&creators, "new")], [Some(1); 2]);
     }
 }

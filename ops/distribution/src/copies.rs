@@ -62,8 +62,8 @@ pub(crate) async fn lead(cluster: &Cluster) {
 
 /// Checks the copies of an image, makes the missing ones, and records the nodes that have it.
 pub(crate) async fn repair(cluster: &Cluster, mut stored: Stored) -> Result<Stored, Refusal> {
-    let (state, image, blobs) = (cluster.state(), stored.record.image.clone(), &stored.record.blobs);
-    let ready = state.ready(&image.nodes);
+    let (image, blobs) = (stored.record.image.clone(), &stored.record.blobs);
+    let ready = cluster.state().ready(&image.nodes);
     let (mut complete, mut emptied) = (Vec::new(), Vec::new());
     for node in &ready {
         let agent = Agent { api: &cluster.api, node };
@@ -82,7 +82,8 @@ pub(crate) async fn repair(cluster: &Cluster, mut stored: Stored) -> Result<Stor
         }
     }
     let lacks_copy = (1..COPIES).contains(&complete.len());
-    let candidates = if lacks_copy { state.candidates(&image.namespace, CANDIDATES_MAX) } else { Vec::new() };
+    let candidates =
+        if lacks_copy { cluster.state().candidates(&image.namespace, CANDIDATES_MAX) } else { Vec::new() };
     for node in candidates.iter().filter(|node| !image.nodes.contains(node)) {
         match copy(Agent { api: &cluster.api, node }, (&image.digest, blobs), |_| complete.clone()).await {
             Ok(()) => {
@@ -134,9 +135,10 @@ pub(crate) async fn copy(
 
 async fn check(cluster: &Cluster, key: String) -> String {
     let checking = async {
-        let state = cluster.state();
-        match Stored::read(&state, &key) {
-            Some(stored) if stored.is_orphan(&state) => stored.delete(cluster).await,
+        let stored = Stored::read(&cluster.state(), &key);
+        let is_orphan = stored.as_ref().is_some_and(|stored| stored.is_orphan(&cluster.state()));
+        match stored {
+            Some(stored) if is_orphan => stored.delete(cluster).await,
             Some(stored) => repair(cluster, stored).await.map(drop),
             None => Ok(()),
         }

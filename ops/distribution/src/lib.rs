@@ -7,9 +7,10 @@
 //! | `push`, `pull` | the requests of users, and those of nodes |
 //! | `copies` | keeps each pushed image on two nodes |
 //! | `records`, `answers` | what is stored about pushed images, and about the answers of registries |
-//! | `agents`, `registry` | requests to node agents and to registries |
+//! | `agents`, `registry`, `addresses` | requests to node agents and to registries, and where those may lead |
 //! | `cluster`, `refusal` | the objects in the store, and errors |
 
+mod addresses;
 mod agents;
 mod answers;
 mod cluster;

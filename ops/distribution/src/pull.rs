@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api_objects::images::{Lookup, Offer, is_digest};
+use api_objects::images::{Lookup, Offer, Record, is_digest};
 use api_objects::tree::{list_at, str_at};
 use axum::body::Body;
 use http::{Response, StatusCode};
@@ -84,10 +84,17 @@ impl<'a> Pull<'a> {
             return None;
         }
         let logins = self.logins();
-        let answer = resolver.resolve(&self.name, &logins).await;
-        let answers =
-            Answers::change(self.cluster, repository, |answers| answers.learn(version, &logins, &answer))
-                .await;
+        let known = Answers::read(&self.state, repository).0.digests();
+        let (answer, new) = resolver.resolve(&self.name, &logins, &known).await;
+        // A node would find the blobs of that image in its own content store.
+        if !new.is_empty()
+            && is_foreign(records::all(&self.state).map(|stored| stored.record), self.claim.namespace, &new)
+        {
+            tracing::info!(image = %self.name, "not sharing an image that was pushed to another namespace");
+            return None;
+        }
+        let learn = |answers: &mut Answers| answers.learn(version, &logins, &answer);
+        let answers = Answers::change(self.cluster, (repository, self.claim.namespace), learn).await;
         let offer = answers.offer(version, &logins)?;
         Some(Offer { nodes: self.ordered(&offer.nodes), ..offer })
     }
@@ -95,7 +102,7 @@ impl<'a> Pull<'a> {
     /// Notes that the node has the image that it was offered.
     pub(crate) async fn announce(&self, digest: &str) -> Result<(), Refusal> {
         self.shared().filter(|offer| offer.digest == digest).ok_or_else(|| self.not_offered(digest))?;
-        Answers::change(self.cluster, &self.name.repository, |answers| {
+        Answers::change(self.cluster, (&self.name.repository, self.claim.namespace), |answers| {
             answers.announce(digest, self.claim.node)
         })
         .await;
@@ -168,6 +175,18 @@ fn is_sharing(cluster: &Cluster, state: &State) -> bool {
     state.is_sharing() && cluster.store.has(Feature::Images)
 }
 
+/// Whether one of these manifests was pushed, and only to other namespaces.
+fn is_foreign(records: impl Iterator<Item = Record>, namespace: &str, manifests: &[String]) -> bool {
+    let (manifests, mut own, mut foreign) =
+        (BTreeSet::from_iter(manifests), BTreeSet::new(), BTreeSet::new());
+    for Record { image, blobs, .. } in records {
+        let found =
+            if image.namespace.is_empty() || image.namespace == namespace { &mut own } else { &mut foreign };
+        found.extend(blobs.into_iter().map(|blob| blob.digest).filter(|digest| manifests.contains(digest)));
+    }
+    !foreign.is_subset(&own)
+}
+
 /// Whether a user has given this node a pod with this image.
 fn runs(pod: &Value, node: &str, image: &str) -> bool {
     let lists = ["spec.containers", "spec.initContainers", "spec.ephemeralContainers"];
@@ -177,4 +196,30 @@ fn runs(pod: &Value, node: &str, image: &str) -> bool {
     str_at(pod, "spec.nodeName") == node
         && pod["metadata"]["annotations"][MIRROR].is_null()
         && of_containers.chain(of_volumes).any(|named| named.as_str() == Some(image))
+}
+
+#[cfg(test)]
+mod tests {
+    use api_objects::images::{Blob, Image};
+
+    use super::*;
+
+    #[test]
+    fn a_registry_cannot_name_the_pushed_image_of_another_namespace() {
+        let record = |(namespace, digest): (&str, &str)| Record {
+            image: Image { namespace: namespace.to_owned(), ..Image::default() },
+            blobs: vec![Blob { digest: digest.to_owned(), size: 1 }],
+            ..Record::default()
+        };
+        let records = [("a", "x"), ("b", "y"), ("b", "z"), ("", "z")];
+        for (manifests, expected) in [("x", false), ("y", true), ("z", false), ("new", false), ("x y", true)]
+        {
+            let manifests = Vec::from_iter(manifests.split(' ').map(str::to_owned));
+            assert_eq!(
+                is_foreign(records.into_iter().map(record), "a", &manifests),
+                expected,
+                "{manifests:?}"
+            );
+        }
+    }
 }

@@ -24,10 +24,9 @@ const ALL_IMAGES_MAX: usize = 2000;
 /// Number of attempts to write a record that others change.
 const WRITES_MAX: usize = 5;
 
-/// A request of a user who may push under this name.
+/// A request of a user who may push under this name. It holds no [`State`], which would keep old objects in memory during a transfer.
 pub(crate) struct Push<'a> {
     cluster: &'a Cluster,
-    state: State,
     scope: Scope,
     name: ImageName,
 }
@@ -59,7 +58,7 @@ impl<'a> Push<'a> {
                 format!("the namespace {namespace} is being deleted"),
             ));
         }
-        Ok(Self { cluster, state, scope, name })
+        Ok(Self { cluster, scope, name })
     }
 
     /// Chooses the node for the uploads, and says which blobs are needed.
@@ -70,9 +69,9 @@ impl<'a> Push<'a> {
             )));
         }
         let blobs = BTreeSet::from_iter(blobs);
-        self.check_limits(&self.state, &blobs)?;
+        self.check_limits(&self.cluster.state(), &blobs)?;
         let mut refusals = Vec::new();
-        for node in self.state.candidates(&self.scope.namespace, CANDIDATES_MAX) {
+        for node in self.candidates() {
             let planning = async {
                 let sources = self.sources(&node).await?;
                 let missing = Vec::from_iter(blobs.iter().filter(|blob| !is_available(&sources, blob)));
@@ -94,8 +93,9 @@ impl<'a> Push<'a> {
 
     pub(crate) async fn upload(&self, node: &str, blob: &Blob, body: Body) -> Result<(), Refusal> {
         self.check_node(node)?;
-        self.check_size(blob.size, self.state.bytes_max())?;
-        self.agent(node).upload((&self.scope.uploader(), self.state.bytes_max()), blob, body).await
+        let bytes_max = self.cluster.state().bytes_max();
+        self.check_size(blob.size, bytes_max)?;
+        self.agent(node).upload((&self.scope.uploader(), bytes_max), blob, body).await
     }
 
     /// Gives the name its meaning once the node has all blobs, and makes the second copy.
@@ -110,7 +110,7 @@ impl<'a> Push<'a> {
         };
         walk.root(digest).await?;
         let Walk { blobs: distinct, platforms, .. } = walk;
-        self.check_limits(&self.state, &distinct)?;
+        self.check_limits(&self.cluster.state(), &distinct)?;
         let blobs = Vec::from_iter(distinct.iter().cloned());
         copies::copy(self.agent(node), (digest, &blobs), |blob| sources[blob].clone()).await?;
         let image = Image {
@@ -159,7 +159,8 @@ impl<'a> Push<'a> {
         let read = |state: &State| {
             self.scope.find(state, &self.name).filter(|stored| stored.record.image.digest == image.digest)
         };
-        if let Some(stored) = read(&self.cluster.recent().await)
+        let stored = read(&self.cluster.recent().await);
+        if let Some(stored) = stored
             && let Err(error) = copies::repair(self.cluster, stored).await
         {
             tracing::warn!(image = image.name, %error, "failed to record the second copy of a pushed image");
@@ -174,12 +175,14 @@ impl<'a> Push<'a> {
     async fn sources(&self, node: &str) -> Result<Sources, Refusal> {
         let uploads = self.agent(node).uploads(&self.scope.uploader()).await?;
         let mut sources = Sources::from_iter(uploads.into_iter().map(|blob| (blob, vec![node.to_owned()])));
+        // Another push ends its uploads after it has written its record, so the records are read last.
+        let state = self.cluster.current().await?;
         let of_all =
-            if self.scope.namespace.is_empty() { Vec::new() } else { Scope::default().images(&self.state) };
+            if self.scope.namespace.is_empty() { Vec::new() } else { Scope::default().images(&state) };
         let mut is_ready = BTreeMap::new();
-        for Stored { record, .. } in self.scope.images(&self.state).into_iter().chain(of_all) {
+        for Stored { record, .. } in self.scope.images(&state).into_iter().chain(of_all) {
             let mut nodes = record.image.nodes;
-            nodes.retain(|node| *is_ready.entry(node.clone()).or_insert_with(|| self.state.is_ready(node)));
+            nodes.retain(|node| *is_ready.entry(node.clone()).or_insert_with(|| state.is_ready(node)));
             for blob in record.blobs {
                 let known = sources.entry(blob).or_default();
                 let new = Vec::from_iter(nodes.iter().filter(|node| !known.contains(node)).cloned());
@@ -191,15 +194,14 @@ impl<'a> Push<'a> {
 
     /// The uploads of a namespace are limited on each node, so it must not use every node of a large cluster.
     fn check_node(&self, node: &str) -> Result<(), Refusal> {
-        if self
-            .state
-            .candidates(&self.scope.namespace, CANDIDATES_MAX)
-            .iter()
-            .any(|candidate| candidate == node)
-        {
+        if self.candidates().iter().any(|candidate| candidate == node) {
             return Ok(());
         }
         Err(Refusal::unavailable(format!("the node {node:?} cannot take the image; begin the push again")))
+    }
+
+    fn candidates(&self) -> Vec<String> {
+        self.cluster.state().candidates(&self.scope.namespace, CANDIDATES_MAX)
     }
 
     fn check_limits(&self, state: &State, blobs: &BTreeSet<Blob>) -> Result<(), Refusal> {

@@ -1,5 +1,5 @@
-//! Asks a registry which digest a name has, and whether a credential may pull it. It reads no layer, and a manifest only if the
-//! registry does not name its digest.
+//! Asks a registry which digest a name has, and whether a credential may pull it. It reads no layer, and a manifest only if its
+//! digest is new.
 //!
 //! Upstream: `github.com/containerd/containerd/core/remotes/docker`.
 
@@ -7,18 +7,22 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use api_objects::images::{is_digest, manifest};
+use api_objects::images::manifest;
 use http::{Method, StatusCode, header};
 use nodeagent::{ImageName, ImageSources, ManifestSource, PullLogin, RegistryLogin, RegistryTls};
 use reqwest::{Client, RequestBuilder, Response, Url};
 use sha2::{Digest as _, Sha256};
 use values::percent::component;
 
+use crate::addresses::{self, RemoteOnly};
+
 /// The time for all requests about one name, and for one connection. A pull waits for them.
 const RESOLVE_MAX: Duration = Duration::from_secs(10);
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// Size of the response of a token service.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
+/// Number of redirects that a request for a manifest follows.
+const REDIRECTS_MAX: usize = 5;
 
 /// The proxies of the server's environment.
 #[derive(Clone, Debug, Default)]
@@ -35,9 +39,19 @@ pub struct Proxies {
 pub struct Resolver {
     /// `None` if the settings cannot be read. Without its mirrors, the server might ask the wrong host.
     sources: Option<ImageSources>,
+    /// The hosts in registries.yaml.
+    named: Vec<String>,
     proxies: Proxies,
-    /// One for each of the TLS settings in registries.yaml, from its first use on.
-    clients: Mutex<Vec<(RegistryTls, Client)>>,
+    /// One for each of the TLS settings in registries.yaml, with and without local addresses, from its first use on.
+    clients: Mutex<Vec<(RegistryTls, bool, Client)>>,
+}
+
+/// The requests to one registry or mirror.
+struct Session<'a> {
+    resolver: &'a Resolver,
+    tls: &'a RegistryTls,
+    /// The URL of the manifest.
+    url: Url,
 }
 
 /// What a registry has said about a name.
@@ -59,18 +73,26 @@ enum Failure {
 
 impl<E: std::error::Error> From<E> for Failure {
     fn from(error: E) -> Self {
-        Self::Away(error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")))
+        let cause = std::iter::successors(error.source(), |&cause| cause.source()).last();
+        Self::Away(cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")))
     }
 }
 
 impl Resolver {
     /// It opens no connection yet.
     pub fn new(sources: Option<ImageSources>, proxies: Proxies) -> Self {
-        Self { sources, proxies, clients: Mutex::default() }
+        let named = sources.as_ref().map(ImageSources::named_hosts).unwrap_or_default();
+        Self { sources, named, proxies, clients: Mutex::default() }
     }
 
-    /// Tries the mirrors and the registry in their order, first without the logins of the pod.
-    pub(crate) async fn resolve(&self, name: &ImageName, logins: &[PullLogin]) -> Answer {
+    /// Tries the mirrors and the registry in their order, first without the logins of the pod. The registry has to show the manifest
+    /// of a digest that is not `known`. The list then has that digest, and those of the entries of an index.
+    pub(crate) async fn resolve(
+        &self,
+        name: &ImageName,
+        logins: &[PullLogin],
+        known: &[String],
+    ) -> (Answer, Vec<String>) {
         // A refusal counts also if another address of the registry is silent.
         let mut failed = Answer::Away;
         let asking = async {
@@ -82,88 +104,93 @@ impl Resolver {
                     Vec::from_iter(source.logins.iter().map(|login| (None, Some(login.clone()))));
                 attempts.extend(source.logins.is_empty().then_some((None, None)));
                 attempts.extend(of_pod.map(|(index, entry)| (Some(index), Some(entry.login.clone()))));
-                let mut is_refused = source.is_registry;
                 for (index, login) in attempts {
-                    match self.ask(&source, login.as_ref()).await {
-                        Ok(digest)
+                    match self.ask(&source, login.as_ref(), known).await {
+                        Ok((digest, new))
                             if name.version.strip_prefix('@').is_none_or(|wanted| wanted == digest) =>
                         {
-                            return Some(Answer::Found { digest, login: index });
+                            return Some((Answer::Found { digest, login: index }, new));
                         }
+                        Ok(_) | Err(Failure::Refused) if source.is_registry => failed = Answer::Refused,
                         Ok(_) | Err(Failure::Refused) => {}
                         Err(Failure::Away(why)) => {
                             tracing::info!(image = %name, why, "a registry or a mirror does not respond");
-                            is_refused = false;
-                            break;
+                            // The author of a pod can make its login fail, which must not undo the refusal before it.
+                            if index.is_none() {
+                                failed = Answer::Away;
+                                break;
+                            }
                         }
                     }
-                }
-                if is_refused {
-                    failed = Answer::Refused;
                 }
             }
             None
         };
         let found = tokio::time::timeout(RESOLVE_MAX, asking).await;
-        found.ok().flatten().unwrap_or(failed)
+        found.ok().flatten().unwrap_or((failed, Vec::new()))
     }
 
-    async fn ask(&self, source: &ManifestSource, login: Option<&RegistryLogin>) -> Result<String, Failure> {
-        let (client, url) = (self.client(&source.tls)?, Url::parse(&source.url)?);
-        let request = |method| {
-            client.request(method, url.clone()).header(header::ACCEPT, manifest::MEDIA_TYPES.join(", "))
-        };
-        let (mut response, mut token, mut basic) = (request(Method::HEAD).send().await?, None, None);
+    async fn ask(
+        &self,
+        source: &ManifestSource,
+        login: Option<&RegistryLogin>,
+        known: &[String],
+    ) -> Result<(String, Vec<String>), Failure> {
+        let session = Session { resolver: self, tls: &source.tls, url: Url::parse(&source.url)? };
+        let (mut response, mut token, mut basic) =
+            (session.manifest(Method::HEAD, None, None).await?, None, None);
         // As on a node, credentials go only to their host and to the token service that it names.
-        if response.status() == StatusCode::UNAUTHORIZED && response.url().origin() == url.origin() {
+        if response.status() == StatusCode::UNAUTHORIZED && response.url().origin() == session.url.origin() {
             let challenges = response.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
             let challenge = challenges.filter_map(|value| value.to_str().ok()).find_map(bearer_challenge);
             match challenge {
-                Some(challenge) => token = Some(token_of(&client, &url, &challenge, login).await?),
+                Some(challenge) => token = Some(session.token(&challenge, login).await?),
                 None => basic = Some(login.ok_or(Failure::Refused)?),
             }
-        }
-        let authorized = |method| match (&token, basic) {
-            (Some(token), _) => request(method).bearer_auth(token),
-            (None, login) => with_password(request(method), login),
-        };
-        if token.is_some() || basic.is_some() {
-            response = authorized(Method::HEAD).send().await?;
+            response = session.manifest(Method::HEAD, token.as_deref(), basic).await?;
         }
         if response.status() != StatusCode::METHOD_NOT_ALLOWED {
             let named = checked(response)?.headers().get("docker-content-digest").cloned();
+            // Registries count a GET as a pull.
             if let Some(digest) =
-                named.as_ref().and_then(|value| value.to_str().ok()).filter(|text| is_digest(text))
+                known.iter().find(|digest| named.as_ref().is_some_and(|named| named == digest.as_str()))
             {
-                return Ok(digest.to_owned());
+                return Ok((digest.clone(), Vec::new()));
             }
         }
-        let bytes = body(checked(authorized(Method::GET).send().await?)?, manifest::BYTES_MAX).await?;
+        let response = checked(session.manifest(Method::GET, token.as_deref(), basic).await?)?;
+        let bytes = body(response, manifest::BYTES_MAX).await?;
         // A proxy may respond with a page of its own.
-        manifest::Manifest::parse(&bytes).map_err(Failure::Away)?;
-        Ok(format!("sha256:{:x}", Sha256::digest(&bytes)))
+        let root = manifest::Manifest::parse(&bytes).map_err(Failure::Away)?;
+        let digest = format!("sha256:{:x}", Sha256::digest(&bytes));
+        let entries = root.parts.iter().filter(|_| root.config.is_none()).map(|entry| entry.digest.clone());
+        let new = entries.chain([digest.clone()]).filter(|_| !known.contains(&digest)).collect();
+        Ok((digest, new))
     }
 
-    fn client(&self, tls: &RegistryTls) -> Result<Client, Failure> {
+    fn client(&self, tls: &RegistryTls, allows_local: bool) -> Result<Client, Failure> {
         let mut clients = self.clients.lock().expect("no panic while held");
-        if let Some((_, client)) = clients.iter().find(|(settings, _)| settings == tls) {
+        if let Some((.., client)) =
+            clients.iter().find(|(settings, local, _)| settings == tls && *local == allows_local)
+        {
             return Ok(client.clone());
         }
         let roots = match &tls.authority {
             Some(file) => reqwest::Certificate::from_pem_bundle(&std::fs::read(file)?)?,
             None => Vec::new(),
         };
-        let client = match self.builder(tls)?.tls_certs_merge(roots.clone()).build() {
+        let client = match self.builder(tls, allows_local)?.tls_certs_merge(roots.clone()).build() {
             Ok(client) => client,
             // The host has no CA certificates.
-            Err(_) => self.builder(tls)?.tls_certs_only(roots).build()?,
+            Err(_) => self.builder(tls, allows_local)?.tls_certs_only(roots).build()?,
         };
-        clients.push((tls.clone(), client.clone()));
+        clients.push((tls.clone(), allows_local, client.clone()));
         Ok(client)
     }
 
-    fn builder(&self, tls: &RegistryTls) -> Result<reqwest::ClientBuilder, Failure> {
+    fn builder(&self, tls: &RegistryTls, allows_local: bool) -> Result<reqwest::ClientBuilder, Failure> {
         let builder = Client::builder().no_proxy().connect_timeout(CONNECT_MAX).pool_max_idle_per_host(0);
+        let builder = builder.redirect(reqwest::redirect::Policy::none());
         let mut builder =
             builder.user_agent("kontiki").tls_danger_accept_invalid_certs(tls.skips_verification);
         if let Some((chain, key)) = &tls.client {
@@ -174,47 +201,89 @@ impl Resolver {
         for proxy in http.iter().map(reqwest::Proxy::http).chain(https.iter().map(reqwest::Proxy::https)) {
             builder = builder.proxy(proxy?.no_proxy(reqwest::NoProxy::from_string(exceptions)));
         }
+        if !allows_local {
+            let proxies = http.iter().chain(https).filter_map(|proxy| addresses::proxy_host(proxy)).collect();
+            builder = builder.dns_resolver(RemoteOnly { proxies });
+        }
         Ok(builder)
     }
 }
 
-/// Gets a token from the service that the registry at `registry` has named.
-async fn token_of(
-    client: &Client,
-    registry: &Url,
-    challenge: &BTreeMap<String, String>,
-    login: Option<&RegistryLogin>,
-) -> Result<String, Failure> {
-    if let Some(login) = login.filter(|login| !login.registry_token.is_empty()) {
-        return Ok(login.registry_token.clone());
+impl Session<'_> {
+    /// Every request begins here, so that its address is checked.
+    fn request(&self, method: Method, target: Url) -> Result<RequestBuilder, Failure> {
+        let allows_local =
+            addresses::check(&self.resolver.named, &self.url, &target).map_err(Failure::Away)?;
+        Ok(self.resolver.client(self.tls, allows_local)?.request(method, target))
     }
-    let mut realm = Url::parse(challenge.get("realm").map_or("", String::as_str))?;
-    if realm.scheme() != "https" && registry.scheme() == "https" {
-        return Err(Failure::Away("its token service does not use HTTPS".to_owned()));
+
+    /// Follows redirects. Only the registry itself gets the credential.
+    async fn manifest(
+        &self,
+        method: Method,
+        token: Option<&str>,
+        login: Option<&RegistryLogin>,
+    ) -> Result<Response, Failure> {
+        let mut target = self.url.clone();
+        for _ in 0..=REDIRECTS_MAX {
+            let request = self.request(method.clone(), target.clone())?;
+            let request = request.header(header::ACCEPT, manifest::MEDIA_TYPES.join(", "));
+            let request = match token {
+                _ if target.origin() != self.url.origin() => request,
+                Some(token) => request.bearer_auth(token),
+                None => with_password(request, login),
+            };
+            let response = send(request).await?;
+            let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
+            match location.filter(|_| response.status().is_redirection()) {
+                Some(location) => target = target.join(location)?,
+                None => return Ok(response),
+            }
+        }
+        Err(Failure::Away(format!("it redirects more than {REDIRECTS_MAX} times")))
     }
-    let repository =
-        registry.path().rsplit_once("/manifests/").unwrap_or_default().0.trim_start_matches("/v2/");
-    let scope = challenge.get("scope").cloned().unwrap_or_else(|| format!("repository:{repository}:pull"));
-    let service = challenge.get("service").map_or("", String::as_str);
-    let request = match login.filter(|login| !login.identity_token.is_empty()) {
-        Some(login) => {
+
+    /// Gets a token from the service that the registry has named. It follows no redirect, because the registry gets the result.
+    async fn token(
+        &self,
+        challenge: &BTreeMap<String, String>,
+        login: Option<&RegistryLogin>,
+    ) -> Result<String, Failure> {
+        if let Some(login) = login.filter(|login| !login.registry_token.is_empty()) {
+            return Ok(login.registry_token.clone());
+        }
+        let mut realm = Url::parse(challenge.get("realm").map_or("", String::as_str))?;
+        let repository =
+            self.url.path().rsplit_once("/manifests/").unwrap_or_default().0.trim_start_matches("/v2/");
+        let scope =
+            challenge.get("scope").cloned().unwrap_or_else(|| format!("repository:{repository}:pull"));
+        let service = challenge.get("service").map_or("", String::as_str);
+        let request = if let Some(login) = login.filter(|login| !login.identity_token.is_empty()) {
             let [token, service, scope] = [login.identity_token.as_str(), service, &scope].map(component);
             let form = format!(
                 "grant_type=refresh_token&client_id=kontiki&refresh_token={token}&service={service}&scope={scope}"
             );
-            client.post(realm).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form)
-        }
-        None => {
+            self.request(Method::POST, realm)?
+                .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+                .body(form)
+        } else {
             realm.query_pairs_mut().append_pair("service", service).append_pair("scope", &scope);
-            with_password(client.get(realm), login)
-        }
-    };
-    let granted: json_tree::Value =
-        serde_json::from_slice(&body(checked(request.send().await?)?, TOKEN_BYTES_MAX).await?)?;
-    let token = ["token", "access_token"]
-        .into_iter()
-        .find_map(|field| granted[field].as_str().filter(|text| !text.is_empty()));
-    token.map(str::to_owned).ok_or_else(|| Failure::Away("its token service has sent no token".to_owned()))
+            with_password(self.request(Method::GET, realm)?, login)
+        };
+        let granted: json_tree::Value =
+            serde_json::from_slice(&body(checked(send(request).await?)?, TOKEN_BYTES_MAX).await?)?;
+        let token = ["token", "access_token"]
+            .into_iter()
+            .find_map(|field| granted[field].as_str().filter(|text| !text.is_empty()));
+        token
+            .map(str::to_owned)
+            .ok_or_else(|| Failure::Away("its token service has sent no token".to_owned()))
+    }
+}
+
+/// A credential that fits into no request does not mean that the registry is away.
+async fn send(request: RequestBuilder) -> Result<Response, Failure> {
+    request.send().await.map_err(|error| if error.is_builder() { Failure::Refused } else { error.into() })
 }
 
 fn with_password(request: RequestBuilder, login: Option<&RegistryLogin>) -> RequestBuilder {
@@ -267,6 +336,8 @@ mod tests {
 
     use super::*;
 
+    const INDEX: &str = r#"{"schemaVersion": 2, "manifests": []}"#;
+
     /// A registry with a token service, which gives `private` only to the user `ann`.
     async fn respond(request: axum::extract::Request) -> axum::response::Response {
         let header =
@@ -284,8 +355,13 @@ mod tests {
             ("/token", "Basic YW5uOmFubg==") => r#"{"access_token": "ann"}"#.into_response(),
             ("busy", _) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
             ("page", _) => "a page of a proxy".into_response(),
+            ("/token", "Basic YmFkOmJhZA==") => r#"{"token": "a\nb"}"#.into_response(),
+            ("/token", "Basic b2RkOm9kZA==") => StatusCode::BAD_GATEWAY.into_response(),
+            ("moved", "Bearer anonymous") => {
+                axum::response::Redirect::temporary("/v2/public/manifests/1").into_response()
+            }
             ("public", "Bearer anonymous") | ("private", "Bearer ann") => {
-                [("docker-content-digest", format!("sha256:{}", "a".repeat(64)))].into_response()
+                ([("docker-content-digest", format!("sha256:{}", "a".repeat(64)))], INDEX).into_response()
             }
             _ => (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, challenge)]).into_response(),
         }
@@ -296,13 +372,26 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(axum::serve(listener, axum::Router::new().fallback(respond)).into_future());
-        let resolver = Resolver::new(Some(ImageSources::default()), Proxies::default());
-        let found = |login| Answer::Found { digest: format!("sha256:{}", "a".repeat(64)), login };
+        let mut resolver = Resolver::new(Some(ImageSources::default()), Proxies::default());
+        let public = ImageName::parse(&format!("{address}/public:1")).unwrap();
+        assert_eq!(resolver.resolve(&public, &[], &[]).await.0, Answer::Away);
+        resolver.named.push(address.to_string());
+        // The digest in the header counts only if its manifest was read before.
+        let (claimed, digest) =
+            (format!("sha256:{}", "a".repeat(64)), format!("sha256:{:x}", Sha256::digest(INDEX)));
+        let found = |login| Answer::Found { digest: digest.clone(), login };
+        assert_eq!(resolver.resolve(&public, &[], &[]).await, (found(None), vec![digest.clone()]));
+        let again = resolver.resolve(&public, &[], std::slice::from_ref(&claimed)).await;
+        assert_eq!(again, (Answer::Found { digest: claimed, login: None }, Vec::new()));
         let other = format!("public@sha256:{}", "b".repeat(64));
         for (image, users, expected) in [
             ("public:1", "ann", found(None)),
             ("private:1", "eve ann", found(Some(1))),
             ("private:1", "eve", Answer::Refused),
+            ("private:1", "bad", Answer::Refused),
+            ("private:1", "odd", Answer::Refused),
+            ("private:1", "odd ann", found(Some(1))),
+            ("moved:1", "", found(None)),
             ("private:1", "", Answer::Refused),
             (other.as_str(), "", Answer::Refused),
             ("busy:1", "ann", Answer::Away),
@@ -320,7 +409,7 @@ mod tests {
             let (name, logins) =
                 (ImageName::parse(&format!("{address}/{image}")), users.split_whitespace().map(login));
             assert_eq!(
-                resolver.resolve(&name.unwrap(), &Vec::from_iter(logins)).await,
+                resolver.resolve(&name.unwrap(), &Vec::from_iter(logins), &[]).await.0,
                 expected,
                 "{image} {users}"
             );

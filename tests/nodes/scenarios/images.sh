@@ -80,7 +80,9 @@ container=$(field pod/again '.status.containerStatuses[0].containerID')
 cluster kill server-0 -q
 ctr_on agent-0 tasks kill --signal KILL "${container#*//}"
 shows '*stdout F two' sh -c 'find agent-0 -path "*/default_again_*/1.log" -exec cat {} +'
-cluster restart server-0 -q
+# A server asks a registry on its own host only if this file names it.
+echo 'configs: {"localhost:5000": {}}' >registries.yaml
+KONTIKI_PRIVATE_REGISTRY=$FOLDER/registries.yaml cluster restart server-0 -q
 
 # With a registry, the second node takes no layer from it.
 "$KONTIKI" config set share-images=true --kubeconfig "$KUBECONFIG" >/dev/null

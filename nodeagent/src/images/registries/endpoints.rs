@@ -70,6 +70,14 @@ impl std::fmt::Display for ImageName {
 }
 
 impl Registries {
+    /// The registries and mirrors that the file names, each with its port if it has one.
+    pub fn named_hosts(&self) -> Vec<String> {
+        let mirrors =
+            self.mirrors.values().flat_map(|mirrors| &mirrors.endpoints).map(|endpoint| &endpoint.host);
+        let all = self.mirrors.keys().chain(self.configs.keys()).chain(mirrors);
+        all.filter(|host| *host != super::ANY).map(|host| host.to_ascii_lowercase()).collect()
+    }
+
     /// The mirrors of an image, and then its registry.
     pub fn manifest_sources(&self, name: &ImageName) -> Vec<ManifestSource> {
         let (registry, path) =
