@@ -51,10 +51,10 @@ pub(crate) enum HttpsError {
     /// The server or its proxy has accepted no connection.
     #[error("{0}")]
     Dial(String),
-    /// The server has closed the connection instead of answering.
+    /// The server has closed the connection before the end of its answer.
     #[error("{0}")]
     Lost(String),
-    /// The TLS handshake or the transfer failed.
+    /// The TLS handshake or the transfer failed for another reason.
     #[error("{0}")]
     Transport(String),
     /// The body exceeds the limit, before or after it is decompressed.
@@ -327,7 +327,7 @@ impl Https {
             if error.is::<LengthLimitError>() {
                 HttpsError::TooLarge(self.answer_max)
             } else {
-                failed(&error)
+                error.downcast_ref::<hyper::Error>().map_or_else(|| failed(&error), connections::unanswered)
             }
         });
         let mut body = body?.to_bytes();

@@ -26,7 +26,7 @@ pub struct Network<'a> {
     pub state_dir: &'a Path,
     /// The largest packet that pods send.
     pub mtu: Option<u32>,
-    /// Whether the runtime finds the plugin bandwidth, if that is known. No pod starts while the list names a missing plugin.
+    /// Whether the plugin bandwidth is found and can work, if that is known. No pod starts while the list names a missing plugin.
     pub has_bandwidth: Option<bool>,
 }
 

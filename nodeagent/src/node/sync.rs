@@ -19,6 +19,7 @@ use crate::events::Severity;
 use crate::registration::csi_node;
 use crate::request;
 use crate::runtime::report::Report;
+use crate::runtime::shaping;
 use crate::runtime::support::Support;
 use crate::shared::Shared;
 use crate::volumes;
@@ -331,7 +332,8 @@ async fn observe(
     is_ready: bool,
 ) -> Observation {
     let (options, mut not_ready) = (&shared.options, None);
-    let has_bandwidth = shared.support.read().expect("no panic while held").report.finds("bandwidth");
+    let is_found = shared.support.read().expect("no panic while held").report.finds("bandwidth");
+    let has_bandwidth = if shaping::missing_modules().is_empty() { is_found } else { Some(false) };
     let network =
         cni::Network { pod_cidrs, state_dir: &options.cni_state_dir, mtu: options.pod_mtu, has_bandwidth };
     if let Some(dir) = options.cni_conf_dir.as_ref().filter(|_| !pod_cidrs.is_empty())

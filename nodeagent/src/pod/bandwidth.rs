@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::events::Severity;
 use crate::model::spec;
 use crate::runtime::report::Report;
+use crate::runtime::shaping;
 use crate::shared::Shared;
 
 const ANNOTATIONS: [&str; 2] = ["kubernetes.io/ingress-bandwidth", "kubernetes.io/egress-bandwidth"];
@@ -21,6 +22,7 @@ pub async fn check(shared: &Shared, pod: &Pod) -> Result<(), String> {
     let Some(name) = ANNOTATIONS.into_iter().find(|name| spec::annotation(pod, name).is_some()) else {
         return Ok(());
     };
+    let lacking;
     let why = if spec::host_network(pod) {
         "the pod uses the network of its host"
     } else {
@@ -28,6 +30,12 @@ pub async fn check(shared: &Shared, pod: &Pod) -> Result<(), String> {
         // The status that the agent has may be older than the last change of the CNI configuration.
         match Report::of(&shared.runtime.status().await.unwrap_or_default()).limits_bandwidth {
             Some(true) => return Ok(()),
+            _ if shared.options.cni_conf_dir.is_some() && !shaping::missing_modules().is_empty() => {
+                let modules = shaping::missing_modules().join(", ");
+                lacking =
+                    format!("the kernel lacks the modules {modules}; install them, and restart kontiki");
+                &lacking
+            }
             Some(false) if shared.options.cni_conf_dir.is_some() => {
                 "the CNI configuration of this node has no plugin for it; install the plugin bandwidth beside bridge"
             }

@@ -9,6 +9,7 @@ pub(crate) mod containerd;
 pub mod cri;
 pub mod fake;
 pub mod report;
+pub(crate) mod shaping;
 mod snapshots;
 pub(crate) mod support;
 

@@ -27,6 +27,8 @@ use super::upstream::{self, Upgraded};
 const ERROR_STREAM: u32 = 1;
 /// Pings that wait for their answer. client-go has one at a time.
 const PINGS_MAX: usize = 4;
+/// The id of a probe. A client ignores an odd id that it has not sent, and spdystream stays below this one.
+const PROBE: u32 = u32::MAX;
 
 type Client = TokioIo<hyper::upgrade::Upgraded>;
 
@@ -128,6 +130,7 @@ async fn carry_out(
     loop {
         let bytes = tokio::select! {
             Some(ping) = pings.recv() => ping,
+            () = link.probe_due() => encoded(&Frame::Ping(PROBE)),
             next = link.next() => match next {
                 Some((frame, bytes)) => errors.pass(&frame, bytes),
                 None => break,
@@ -167,8 +170,11 @@ impl ErrorStream {
 }
 
 fn on_error_stream(message: Vec<u8>) -> Bytes {
+    encoded(&Frame::Data { stream: ERROR_STREAM, fin: false, data: message.into() })
+}
+
+fn encoded(frame: &Frame) -> Bytes {
     let mut bytes = BytesMut::new();
-    Encoder::default()
-        .encode(&Frame::Data { stream: ERROR_STREAM, fin: false, data: message.into() }, &mut bytes);
+    Encoder::default().encode(frame, &mut bytes);
     bytes.freeze()
 }

@@ -117,6 +117,10 @@ impl Translation {
                     self.deliver(sink, Message::Pong(Bytes::new())).await?;
                     continue;
                 }
+                () = self.link.probe_due() => {
+                    self.deliver(sink, Message::Pong(Bytes::new())).await?;
+                    continue;
+                }
                 next = self.link.next() => next,
             };
             let (channel, data, ends) = match next {

@@ -7,8 +7,48 @@
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use nodeagent::runtime::report::PLUGINS;
 
 use crate::files::replace;
+
+/// The version of CNI in the configuration of the built-in network.
+const VERSION: &str = "0.4.0";
+/// How long a plugin may take to name its versions.
+const ANSWER_MAX: Duration = Duration::from_secs(20);
+const POLL_PAUSE: Duration = Duration::from_millis(2);
+
+/// Why the built-in network cannot use the plugins in `folder`. The node also lists bandwidth if it exists.
+pub(crate) fn problem(folder: &Path) -> Option<String> {
+    let optional = Some(folder.join("bandwidth")).filter(|file| file.exists());
+    PLUGINS.into_iter().map(|name| folder.join(name)).chain(optional).find_map(|file| match versions(&file) {
+        Ok(answer) if answer.contains(&format!("\"{VERSION}\"")) => None,
+        Ok(_) => Some(format!("{} does not support CNI {VERSION}", file.display())),
+        Err(error) => Some(format!("cannot run {}: {error}", file.display())),
+    })
+}
+
+/// The answer of a plugin to the command VERSION. It fits into the pipe.
+fn versions(plugin: &Path) -> io::Result<String> {
+    let mut command = Command::new(plugin);
+    command.env("CNI_COMMAND", "VERSION").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let (mut child, began) = (command.spawn()?, Instant::now());
+    while child.try_wait()?.is_none() {
+        if began.elapsed() > ANSWER_MAX {
+            child.kill()?;
+            child.wait()?;
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        std::thread::sleep(POLL_PAUSE);
+    }
+    let output = child.wait_with_output()?;
+    if !output.status.success() {
+        return Err(io::Error::other(output.status.to_string()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
 
 /// Adds the programs of `standard` that `folder` lacks, and renews the copies whose original has changed.
 pub(crate) fn complete(folder: &Path, standard: &Path, record: &Path) -> io::Result<()> {
@@ -60,6 +100,37 @@ fn line(path: &Path, file: &std::fs::Metadata) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_plugin_must_run_and_support_the_version() {
+        let root = tempfile::tempdir().expect("a directory");
+        // A program that this process has written is busy while another test starts a child.
+        let put = |name: &str, mode: &str, answer: &str| {
+            let script = r#"printf '#!/bin/sh\n%s\n' "$2" >"$0" && chmod "$1" "$0""#;
+            let mut shell = Command::new("sh");
+            shell.args(["-c", script, name, mode, answer]).current_dir(root.path());
+            assert!(shell.status().expect("a shell").success());
+        };
+        let good = r#"[ "$CNI_COMMAND" = VERSION ] && echo '{"supportedVersions":["0.3.1","0.4.0"]}'"#;
+        for name in PLUGINS {
+            put(name, "755", good);
+        }
+        assert_eq!(problem(root.path()), None);
+        for (name, mode, answer, expected) in [
+            ("bandwidth", "755", "exit 1", "bandwidth: exit status: 1"),
+            (
+                "portmap",
+                "755",
+                r#"echo '{"supportedVersions":["0.3.1"]}'"#,
+                "portmap does not support CNI 0.4.0",
+            ),
+            ("bridge", "644", good, "bridge: Permission denied"),
+        ] {
+            put(name, mode, answer);
+            let found = problem(root.path()).expect("a problem");
+            assert!(found.contains(expected), "{found}");
+        }
+    }
 
     #[test]
     fn copies_follow_their_originals_and_the_plugins_of_others_stay() {

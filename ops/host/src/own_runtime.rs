@@ -226,11 +226,11 @@ fn plugins(has_own_network: bool) -> Result<&'static Path, Failure> {
         return Ok(shared);
     };
     let copied = cni_plugins::complete(shared, standard, Path::new(COPIES));
-    if has_own_network && !containerd::has_plugins(shared) {
-        let error = copied.map_or_else(|error| error.to_string(), |()| "it has a broken link".to_owned());
+    if has_own_network && let Some(problem) = cni_plugins::problem(shared) {
+        let error = copied.err().map(|error| format!("cannot copy them: {error}")).unwrap_or(problem);
         tracing::warn!(
             error,
-            "cannot copy the CNI plugins to {SHARED_PLUGIN_DIR}, so containerd does not search it"
+            "cannot use the CNI plugins in {SHARED_PLUGIN_DIR}, so containerd does not search it"
         );
         return Ok(standard);
     }

@@ -149,7 +149,7 @@ fn setup(host: &Host) -> Setup {
         state: dir.join("state"),
         handler_state: dir,
         socket: host.runtime_socket(),
-        plugins: crate::plugin::PROGRAMS.into(),
+        plugins: crate::plugin::programs().into(),
         networks: host.dir().join("cni/net.d"),
         handlers: containerd::handlers(),
         has_systemd_cgroups: false,

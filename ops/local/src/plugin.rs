@@ -5,29 +5,46 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use command::failure::{Failure, Step};
+use kontiki_host::containerd::plugin_folder;
 use nix::mount::{MsFlags, mount};
 
 use crate::layout::Host;
+use crate::settings::{Cni, Settings};
 
 /// The folder of the CNI plugins inside a host.
-pub(crate) const PROGRAMS: &str = "/opt/cni/bin";
+const PROGRAMS: &str = "/opt/cni/bin";
 
 /// Must be called inside the host's namespaces, where changes of these folders stay.
 ///
 /// # Errors
-/// A folder cannot be created or mounted.
+/// A folder cannot be created or mounted, and the cluster has no built-in network.
 pub fn prepare(host: &Host) -> Result<(), Failure> {
-    share(&host.dir().join("cni/net.d"), "/etc/cni/net.d")?;
-    kontiki_host::containerd::plugin_folder().map_or(Ok(()), |programs| share(programs, PROGRAMS))
+    let networks = share(&host.dir().join("cni/net.d"), "/etc/cni/net.d");
+    let programs = plugin_folder().map_or(Ok(()), |programs| share(programs, PROGRAMS));
+    let Err(failure) = networks.and(programs) else { return Ok(()) };
+    if Settings::read(host.cluster())?.cni == Cni::None {
+        return Err(failure);
+    }
+    tracing::warn!(error = failure.summary(), "other programs cannot add CNI plugins to this host");
+    Ok(())
+}
+
+/// The folder in which the host's containerd looks for plugins. Must be called inside the host's namespaces.
+pub(crate) fn programs() -> &'static Path {
+    let usual = Path::new(PROGRAMS);
+    plugin_folder().filter(|folder| !is_same(folder, usual)).unwrap_or(usual)
+}
+
+fn is_same(one: &Path, other: &Path) -> bool {
+    let identity = |folder: &Path| std::fs::metadata(folder).ok().map(|found| (found.dev(), found.ino()));
+    identity(one).is_some_and(|one| identity(other) == Some(one))
 }
 
 fn share(source: &Path, target: &str) -> Result<(), Failure> {
     let shared = || -> std::io::Result<()> {
-        let identity = |folder: &Path| {
-            std::fs::create_dir_all(folder)?;
-            std::fs::metadata(folder).map(|found| (found.dev(), found.ino()))
-        };
-        if identity(source)? != identity(target.as_ref())? {
+        std::fs::create_dir_all(source)?;
+        std::fs::create_dir_all(target)?;
+        if !is_same(source, target.as_ref()) {
             mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
         }
         Ok(())

@@ -109,7 +109,7 @@ impl Connections {
         let name = self.server_name.clone().map_or_else(|| ServerName::try_from(host.clone()), Ok);
         let name = name.map_err(|error| failed(&error))?;
         let secured = self.connector.connect(name, stream).await;
-        let secured = secured.map_err(|error| HttpsError::Transport(connect_error(&error)))?;
+        let secured = secured.map_err(|error| unsecured(&error))?;
         Ok(Box::new(dialer::AbruptEnd(secured)))
     }
 
@@ -143,13 +143,21 @@ where
     Ok(sender)
 }
 
+fn is_lost(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof)
+}
+
+/// The error of a TLS handshake.
+fn unsecured(error: &std::io::Error) -> HttpsError {
+    let text = connect_error(error);
+    if is_lost(error) { HttpsError::Lost(text) } else { HttpsError::Transport(text) }
+}
+
 /// The text of hyper's error lacks its cause.
-fn unanswered(error: &hyper::Error) -> HttpsError {
+pub(super) fn unanswered(error: &hyper::Error) -> HttpsError {
     let cause = error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>());
     let text = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
-    let is_reset =
-        cause.is_some_and(|cause| matches!(cause.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe));
-    if is_reset || error.is_incomplete_message() || error.is_canceled() {
+    if cause.is_some_and(is_lost) || error.is_incomplete_message() || error.is_canceled() {
         HttpsError::Lost(text)
     } else {
         HttpsError::Transport(text)
@@ -161,6 +169,23 @@ mod tests {
     use super::*;
     use http_body_util::BodyExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn a_connection_that_ends_in_the_handshake_or_the_body_is_lost() {
+        assert!(matches!(unsecured(&ErrorKind::UnexpectedEof.into()), HttpsError::Lost(_)));
+        assert!(matches!(unsecured(&ErrorKind::InvalidData.into()), HttpsError::Transport(_)));
+        let (near, mut far) = tokio::io::duplex(1024);
+        let (mut sender, connection) = dialer::http1().handshake(TokioIo::new(near)).await.unwrap();
+        tokio::spawn(connection);
+        let answering = async {
+            far.read_u8().await.unwrap();
+            far.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\ncut").await.unwrap();
+        };
+        let (answer, ()) = tokio::join!(sender.send_request(Request::new(String::new())), answering);
+        drop(far);
+        let error = answer.unwrap().into_body().collect().await.unwrap_err();
+        assert!(matches!(unanswered(&error), HttpsError::Lost(_)), "{error:?}");
+    }
 
     /// The pools take a connection only while it is ready. It would otherwise give the surplus to the next user as a response.
     #[tokio::test(start_paused = true)]

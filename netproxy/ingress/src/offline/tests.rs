@@ -268,6 +268,9 @@ fn certificates_without_hosts_are_found_by_their_names_and_take_no_host_of_anoth
         // The host has no certificate of its own, or that of a listed wildcard.
         ("c/1 has=z.test; a/3 x.example/; b/2 has=x.example,y.example", "c/1 b/2 c/1"),
         ("a/3 tls=*.example; b/2 has=x.example", "listed listed b/2"),
+        // A rule for one name does not displace the wildcard of another namespace.
+        ("c/1 has=z.test; a/3 *.example/ has=*.example; b/2 x.example/ has=x.example", "a/3 a/3 c/1"),
+        ("c/1 has=z.test; a/3 tls=*.example; b/2 x.example/ has=x.example", "listed listed c/1"),
         // A name in a certificate does not reserve the host.
         ("b/1 z.test/ has=z.test,*.example; a/2 x.example/ has=x.example", "a/2 b/1 b/1"),
         // The namespace that gets the requests by a rule without a host is preferred.

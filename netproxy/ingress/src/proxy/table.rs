@@ -113,10 +113,12 @@ impl AddressTable {
         let specific = || keys(address, host).filter(|key| !key.is_empty());
         let listed = |key: &str| self.certificates.get(key)?.first();
         let routed = |key: &str| self.rules[REQUESTS].get("")?.get(key)?.holder();
+        let guest = |key: &str| self.rules[REQUESTS].get("")?.get(key)?.guest();
         let holder = specific()
             .find_map(routed)
-            .or_else(|| Some(specific().find_map(listed)?.owner.namespace.as_str()));
-        let preferred = holder.or_else(|| routed(""));
+            .or_else(|| Some(specific().find_map(listed)?.owner.namespace.as_str()))
+            .or_else(|| specific().find_map(guest));
+        let preferred = holder.or_else(|| routed("")).or_else(|| guest(""));
         let own =
             |key: &str| self.named.get(key)?.iter().find(|entry| Some(&*entry.owner.namespace) == preferred);
         specific()

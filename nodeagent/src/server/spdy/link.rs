@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::frame::{DATA_MAX, Encoder, Frame};
@@ -33,6 +33,8 @@ const RECEIPT_PINGS: u64 = 5;
 const PING: u32 = 1;
 /// Silence after which the ping of a client reaches the runtime, which closes idle connections.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
+/// How often the client is probed while the runtime takes no input.
+const PROBE_PAUSE: Duration = Duration::from_secs(30);
 /// How often the runtime's socket is examined while the client does not read.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// Room for the send buffer of the runtime's socket, which has 4 MiB by default. Only the bytes that arrive take memory.
@@ -46,6 +48,7 @@ pub struct Link {
     stream: TcpStream,
     state: Mutex<State>,
     receipts: watch::Sender<Receipts>,
+    is_stalled: Notify,
 }
 
 struct State {
@@ -73,7 +76,12 @@ impl Link {
     /// `early` holds bytes that were read together with the answer's head.
     pub fn new(stream: TcpStream, early: BytesMut) -> Self {
         let state = State { received: early, received_bytes: 0, batch_frames: 0, used: Instant::now() };
-        Self { stream, state: Mutex::new(state), receipts: watch::Sender::default() }
+        Self {
+            stream,
+            state: Mutex::new(state),
+            receipts: watch::Sender::default(),
+            is_stalled: Notify::new(),
+        }
     }
 
     /// Runs both directions. Returns whether the client has got the whole output; otherwise it has disconnected.
@@ -144,13 +152,23 @@ impl Link {
 
     /// Sends the bytes of one frame. They are discarded if the runtime has closed its socket.
     pub async fn send(&self, frame: &[u8]) {
-        if self.state().batch_frames == BATCH_FRAMES {
-            self.confirmed().await;
-            self.ping(RECEIPT_PINGS).await;
-            self.state().batch_frames = 0;
+        let mut sending = pin!(async {
+            if self.state().batch_frames == BATCH_FRAMES {
+                self.confirmed().await;
+                self.ping(RECEIPT_PINGS).await;
+                self.state().batch_frames = 0;
+            }
+            self.state().batch_frames += 1;
+            self.write(frame).await;
+        });
+        while timeout(PROBE_PAUSE, &mut sending).await.is_err() {
+            self.is_stalled.notify_one();
         }
-        self.state().batch_frames += 1;
-        self.write(frame).await;
+    }
+
+    /// Waits until the client is due for a probe. It is not read while its input waits, so only a write shows a disconnect.
+    pub async fn probe_due(&self) {
+        self.is_stalled.notified().await;
     }
 
     /// Takes the place of a client's ping.
@@ -229,5 +247,29 @@ impl Link {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_session_ends_if_its_client_disconnects_while_the_runtime_takes_no_input() {
+        let runtime = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let stream = TcpStream::connect(runtime.local_addr().expect("an address")).await.expect("connected");
+        let link = Link::new(stream, BytesMut::new());
+        tokio::time::pause();
+        let input = async {
+            for _ in 0..3 * BATCH_FRAMES {
+                link.send(b"frame").await;
+            }
+        };
+        let output = async {
+            link.probe_due().await;
+            Err(io::Error::from(ErrorKind::BrokenPipe))
+        };
+        assert_eq!(timeout(2 * SETTLE_MAX, link.carry(input, output)).await, Ok(false));
+        assert!(link.receipts.borrow().is_closed);
     }
 }

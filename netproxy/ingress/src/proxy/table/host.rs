@@ -87,10 +87,14 @@ impl HostRules {
         self.owners.keys().next().filter(|owner| owner.is_exclusive).map(|owner| owner.namespace.as_str())
     }
 
-    /// The namespace that has this host, or else the first one with rules for it.
+    /// The namespace that has this host, if it has rules here.
     pub fn holder(&self) -> Option<&str> {
-        let holder = self.owners.keys().find(|owner| !self.guests.contains(*owner));
-        holder.or(self.guests.first()).map(|owner| owner.namespace.as_str())
+        self.owners.keys().find(|owner| !self.guests.contains(*owner)).map(|owner| owner.namespace.as_str())
+    }
+
+    /// The first namespace that has rules here although another one has the host.
+    pub fn guest(&self) -> Option<&str> {
+        self.guests.first().map(|owner| owner.namespace.as_str())
     }
 
     pub fn verifier(&self) -> Option<&Arc<ClientVerifier>> {

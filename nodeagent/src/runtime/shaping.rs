@@ -1,0 +1,47 @@
+//! The kernel modules of the CNI plugin bandwidth. Without one of them, the plugin refuses a pod that has a limit.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::sync::LazyLock;
+
+const MODULES: [&str; 5] = ["sch_tbf", "sch_ingress", "cls_u32", "act_mirred", "ifb"];
+
+/// The modules that are known to be neither in the kernel nor loadable. The lists are read once, because they are long.
+pub fn missing_modules() -> &'static [&'static str] {
+    static MISSING: LazyLock<Vec<&str>> = LazyLock::new(|| {
+        let lists = Path::new("/lib/modules").join(&*rustix::system::uname().release().to_string_lossy());
+        missing(&lists, Path::new("/sys/module")).unwrap_or_default()
+    });
+    &MISSING
+}
+
+/// `None` if the kernel's lists cannot be read.
+fn missing(lists: &Path, loaded: &Path) -> Option<Vec<&'static str>> {
+    let mut missing: Vec<_> = MODULES.into_iter().filter(|name| !loaded.join(name).exists()).collect();
+    for list in ["modules.builtin", "modules.dep"] {
+        for line in BufReader::new(File::open(lists.join(list)).ok()?).lines() {
+            let line = line.ok()?;
+            let listed = line.split(".ko").next().and_then(|path| path.rsplit('/').next());
+            missing.retain(|name| Some(*name) != listed);
+        }
+    }
+    Some(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_module_is_missing_only_if_both_lists_lack_it_and_it_is_not_loaded() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let dir = folder.path();
+        let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).expect("written");
+        write("modules.builtin", "kernel/net/sched/sch_tbf.ko\n");
+        assert_eq!(missing(dir, dir), None);
+        write("modules.dep", "kernel/net/sched/cls_u32.ko.xz: kernel/a.ko.xz\nkernel/video/efifb.ko:\n");
+        write("sch_ingress", "");
+        assert_eq!(missing(dir, dir), Some(vec!["act_mirred", "ifb"]));
+    }
+}
