@@ -80,13 +80,9 @@ fn volumes_have_the_paths_of_the_kubelet_and_can_be_nested_and_shared() -> Resul
     play("layout", 0)
 }
 
-/// The stage `images` of `./x test full` runs it.
+/// Only the stage `images` of `./x test full` runs it.
 #[test]
 fn images_are_pushed_and_shared_without_trusting_tenants_or_nodes() -> Result<()> {
-    if std::env::var_os("KONTIKI_FULL").is_none_or(|value| value.is_empty()) {
-        skipped::report!("KONTIKI_FULL is not set");
-        return Ok(());
-    }
     play("images", 1)
 }
 
