@@ -157,7 +157,8 @@ impl Help {
         let mut missing = Vec::new();
         for word in command.split_whitespace().take_while(|word| !word.starts_with('#')) {
             let name = name_of(word);
-            if name.starts_with('-') {
+            // A single dash is the name of the standard input.
+            if name.starts_with('-') && name != "-" {
                 if !help.flags.iter().any(|flag| flag == name) {
                     missing.push(format!("{path} {name}"));
                 }
