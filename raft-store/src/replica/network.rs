@@ -64,6 +64,8 @@ pub(crate) struct PeerClient {
     book: Option<Arc<AddressBook>>,
     /// The engine sends no heartbeat while one is unanswered, so a lost one must not be awaited as long as an append.
     is_for_heartbeats: bool,
+    /// Whether the engine knows the member as a witness.
+    is_witness: bool,
 }
 
 impl Peers {
@@ -97,7 +99,17 @@ impl Peers {
     pub(crate) fn client(&self, member: MemberId, address: &str) -> PeerClient {
         let Self { me, peering, soundness, pace, book } = self.clone();
         let (address, book) = (address.to_owned(), Some(book));
-        PeerClient { me, member, address, peering, soundness, pace, book, is_for_heartbeats: false }
+        PeerClient {
+            me,
+            member,
+            address,
+            peering,
+            soundness,
+            pace,
+            book,
+            is_for_heartbeats: false,
+            is_witness: false,
+        }
     }
 
     /// A client that calls only this address.
@@ -170,7 +182,7 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> PeerClient {
-        self.client(MemberId(target), &node.address)
+        PeerClient { is_witness: node.is_witness, ..self.client(MemberId(target), &node.address) }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> PeerClient {
@@ -279,6 +291,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        // A leader that has removed itself is replaced by the engine, which picks any voter. An election follows instead.
+        if self.is_witness && *req.to_node_id() == self.member.0 {
+            return Err(self.unreachable("a witness does not take over the leadership").into());
+        }
         let message = wire::TransferRequest {
             envelope: self.envelope(),
             from: Some(convert::vote(req.from_leader())),
