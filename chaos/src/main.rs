@@ -85,7 +85,7 @@ fn report(run: &Run, trace: bool) -> String {
     if !run.passed() {
         let seed = run.seed;
         text += &format!(
-            "seed {seed} failed; again with: cargo run -p chaos --no-default-features --profile sim -- sim --seeds {seed}..{seed} --trace\n"
+            "seed {seed} failed; again with: cargo run -p chaos --no-default-features -F program --profile sim -- sim --seeds {seed}..{seed} --trace\n"
         );
         run.violations.iter().for_each(|violation| text += &format!("  {violation}\n"));
     }

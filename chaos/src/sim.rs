@@ -99,7 +99,11 @@ pub struct Seeds {
     pub jobs: Option<NonZeroUsize>,
 }
 
-fn range(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
+/// Reads seeds in the form `A..B`.
+///
+/// # Errors
+/// The text has another form, or the range is empty.
+pub fn range(text: &str) -> anyhow::Result<RangeInclusive<u64>> {
     let (first, last) = text.split_once("..").context("seeds are given as FIRST..LAST")?;
     let (first, last) = (first.parse()?, last.trim_start_matches('=').parse()?);
     anyhow::ensure!(first <= last, "the first seed is above the last");

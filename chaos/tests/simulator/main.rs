@@ -3,3 +3,7 @@
 mod broken;
 mod distant;
 mod seeds;
+
+/// A run makes many small allocations, most of which are freed soon.
+#[global_allocator]
+static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;

@@ -6,7 +6,7 @@ use std::num::NonZeroUsize;
 use chaos::tally::{self, Tally};
 use chaos::{check, sim, trace};
 
-/// Enough seeds to contain every fault in every state. CI runs more seeds with the program.
+/// Enough seeds to contain every fault in every state. `further_seeds_pass` runs more.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=200;
 
 #[test]
@@ -24,6 +24,18 @@ fn the_store_keeps_its_promises() {
     assert!(events > 50_000, "{events} events: the runs have become empty");
     let missing = missing(&tally);
     assert!(missing.is_empty(), "never happened: {missing:?} in\n{tally}");
+}
+
+/// The seeds in `KONTIKI_SEEDS`, or 2,500, without those of the test above.
+#[test]
+fn further_seeds_pass() {
+    let wanted = sim::range(&std::env::var("KONTIKI_SEEDS").unwrap_or_else(|_| "1..2500".into())).unwrap();
+    let mut failed = Vec::new();
+    sim::run_all(*wanted.start().max(&(SEEDS.end() + 1))..=*wanted.end(), None, None, |run| {
+        failed.extend(run.violations.first().map(|first| format!("seed {}: {first}", run.seed)));
+    });
+    let again = "cargo run -p chaos --no-default-features -F program --profile sim -- sim --trace --seeds";
+    assert!(failed.is_empty(), "{}\nto see a run: {again} SEED..SEED", failed.join("\n"));
 }
 
 /// Counts that are zero although every simulation should contain the event.
