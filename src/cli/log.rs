@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// The crates of this project, as targets of log messages. A filter matches the beginning of a target, so `kontiki` also selects
 /// the crates in `ops/`, whose names begin with it.
-const OWN: [&str; 26] = [
+const OWN: [&str; 27] = [
     "kontiki",
     "access",
     "acme",
@@ -22,6 +22,7 @@ const OWN: [&str; 26] = [
     "command",
     "controllers",
     "cron",
+    "dialer",
     "json_tree",
     "k8s",
     "kinds",
