@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::frame::{DATA_MAX, Encoder, Frame};
 use super::peer;
 
-/// What a client is told if the runtime has not said how the command ended.
+/// The error message for a client if the stream ends without the exit status of the command.
 const CUT: &str =
     "the connection to the container runtime ended before the command; the output is incomplete";
 /// Frames between two receipts. Two such batches can be unconfirmed, and spdystream queues 50 frames of a stream.
