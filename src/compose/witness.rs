@@ -23,6 +23,7 @@ pub async fn run(
     let voting = async {
         witness.start(&store, &peering).await?;
         ready(&witness.description())?;
+        allocator::unmap_program();
         Err(witness.excluded(&store).await)
     };
     let result = tokio::select! {
