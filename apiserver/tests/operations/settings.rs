@@ -162,11 +162,14 @@ async fn the_settings_wait_until_no_earlier_version_can_run() {
     api.bootstrap().await;
     set(&api, "history-age", "1d").await;
     set(&api, "ingress-annotations", "warn").await;
-    set(&api, "sized-volumes", "false").await;
-    set(&api, "volume-backup-interval", "never").await;
     let wanted = [
         json!({"pod-security": "defaults: {enforce: baseline}"}),
         json!({"ingress-annotations": "apply\n"}),
+        json!({"sized-volumes": "false"}),
+        json!({"volume-backup-interval": "never"}),
+        json!({"notify-url": ""}),
+        json!({"heartbeat-url": ""}),
+        json!({"share-images": "false"}),
         json!({"sized-volumes": "true"}),
         json!({"volume-backup-interval": "1h"}),
     ];

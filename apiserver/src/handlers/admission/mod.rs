@@ -418,7 +418,7 @@ pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
     backup_interval::validate(review, object, old)?;
     server_records::validate(review, object, old)?;
     rehearsal::validate(review, object, old)?;
-    settings::validate(review, object)
+    settings::validate(review, object, old)
 }
 
 /// Adds the usage of a create or an update to the quotas. The caller reports a refusal after [`ask_to_validate`], because

@@ -11,7 +11,7 @@ use schema::Tree;
 const UNCOMMITTED: &str = "servers of the previous version would not apply this setting; first run `kontiki upgrade commit`, \
     which keeps them out of the cluster";
 
-pub(super) fn validate(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
+pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if !review.is_core("configmaps")
         || review.operation == Operation::Delete
         || review.context.namespace() != "kube-system"
@@ -30,13 +30,18 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree) -> ApiResult<()> {
         errors.push(field::forbidden(&field::Path::new("data").key("feature-gates"), why));
     }
     if errors.is_empty() {
-        errors = conflicts(review, object, &settings)?;
+        errors = conflicts(review, object, old, &settings)?;
     }
     if errors.is_empty() { Ok(()) } else { Err(ApiError::invalid("", "ConfigMap", NAME, &errors)) }
 }
 
 /// The errors of valid settings that do not fit the cluster.
-fn conflicts(review: &Review<'_>, object: &Tree, wanted: &Settings) -> ApiResult<Vec<field::Error>> {
+fn conflicts(
+    review: &Review<'_>,
+    object: &Tree,
+    old: Option<&Tree>,
+    wanted: &Settings,
+) -> ApiResult<Vec<field::Error>> {
     let server = &review.context.server;
     let (present, mut errors) = (server.settings.load_full(), Vec::new());
     let mut refuse =
@@ -47,17 +52,14 @@ fn conflicts(review: &Review<'_>, object: &Tree, wanted: &Settings) -> ApiResult
     if lacks(Feature::IngressAnnotations) && wanted.applies_annotations && !present.applies_annotations {
         refuse("ingress-annotations", UNCOMMITTED.to_owned());
     }
-    if lacks(Feature::VolumeCopies) && wanted.sizes_volumes && !present.sizes_volumes {
-        refuse(copies::SETTING.0, UNCOMMITTED.to_owned());
-    }
-    if lacks(Feature::VolumeCopies) && wanted.backs_up_volumes && !present.backs_up_volumes {
-        refuse(volume_backups::SETTING.0, UNCOMMITTED.to_owned());
-    }
+    // The previous version refuses all changes of the settings while a name is there that it does not know, whatever its value.
     if lacks(Feature::VolumeCopies) {
-        let is_set =
-            |name: &&str| object["data"][*name].as_str().is_some_and(|value| !value.trim().is_empty());
-        let given = [receivers::NOTIFY, receivers::HEARTBEAT].into_iter().filter(is_set);
-        given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
+        let is_new = |name: &&str| {
+            let value = object["data"].get(*name);
+            value.is_some() && value != old.and_then(|old| old["data"].get(*name))
+        };
+        let names = [copies::SETTING.0, volume_backups::SETTING.0, receivers::NOTIFY, receivers::HEARTBEAT];
+        names.into_iter().filter(is_new).for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
     if lacks(Feature::Images) {
         let given = [images::SHARING.0, images::SIZE.0]

@@ -75,8 +75,6 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 pub(crate) struct Settings {
     /// Whether the annotations of Ingresses have effect.
     pub(crate) applies_annotations: bool,
-    /// Whether volumes are backed up although their claims name no interval.
-    pub(crate) backs_up_volumes: bool,
     /// Whether the name of a node that is not Ready stays reserved for its host.
     pub(crate) binds_node_names: bool,
     /// The cluster of which this one is a copy for a rehearsal; empty for any other cluster.
@@ -94,8 +92,6 @@ pub(crate) struct Settings {
     pub(crate) pod_security: PodSecurity,
     /// What may be used only in namespaces that have a quota for it.
     pub(crate) required_quotas: Vec<Requirement>,
-    /// Whether new volumes are copies with a size.
-    pub(crate) sizes_volumes: bool,
     pub(crate) tokens: Tokens,
     pub(crate) tolerations: TolerationSeconds,
 }
@@ -125,7 +121,6 @@ impl Settings {
         let stored: Tree = stored.unwrap_or_default();
         let mut settings = Self {
             applies_annotations: false,
-            backs_up_volumes: false,
             binds_node_names: false,
             copy_of: String::new(),
             encrypted: BTreeSet::new(),
@@ -136,7 +131,6 @@ impl Settings {
             node_ports: (0, 0),
             pod_security: PodSecurity::default(),
             required_quotas: Vec::new(),
-            sizes_volumes: false,
             tokens: Tokens::default(),
             tolerations: TolerationSeconds::default(),
         };
@@ -204,10 +198,14 @@ impl Settings {
             "service-account-issuer" => self.tokens.set_issuers(value)?,
             "service-account-jwks-uri" => self.tokens.set_jwks_uri(value)?,
             "service-node-port-range" => self.node_ports = port_range(value)?,
-            "sized-volumes" => self.sizes_volumes = value.parse().map_err(|_| "must be true or false")?,
+            "sized-volumes" => {
+                value.parse::<bool>().map_err(|_| "must be true or false")?;
+            }
             "tolerate-not-ready" => self.tolerations.not_ready = seconds(value)?,
             "tolerate-unreachable" => self.tolerations.unreachable = seconds(value)?,
-            "volume-backup-interval" => self.backs_up_volumes = volume_backups::interval(value)?.is_some(),
+            "volume-backup-interval" => {
+                volume_backups::interval(value)?;
+            }
             _ => return Err(unknown(name)),
         }
         Ok(())
