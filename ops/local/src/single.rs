@@ -36,7 +36,7 @@ pub struct OneHost {
 pub struct FaultScope {
     #[command(flatten)]
     host: OneHost,
-    /// Include the container runtime and all containers, as if the machine failed.
+    /// Include the container runtime and all containers.
     #[arg(long)]
     containers: bool,
 }
