@@ -2,13 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use json_tree::Value;
-use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
-use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
 use crate::images::reference;
 
@@ -23,7 +21,7 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
     Ok(match () {
         () if is(&[".tar"]) => Box::new(file),
         () if is(&[".tar.gz", ".tgz"]) => Box::new(flate2::read::MultiGzDecoder::new(file)),
-        () if is(&[".tar.zst", ".tzst"]) => Box::new(Zstd(BufReader::new(file), FrameDecoder::new())),
+        () if is(&[".tar.zst", ".tzst"]) => Box::new(zstd::Decoder::new(file)?),
         () if is(&[".tar.bz2", ".tbz"]) => Box::new(Filter::start("bzip2", file)?),
         () if is(&[".tar.lz4"]) => Box::new(Filter::start("lz4", file)?),
         () => {
@@ -85,33 +83,6 @@ fn size(field: &[u8]) -> Option<u64> {
             Some(u64::from_be_bytes(number.try_into().ok()?))
         }
         text => u64::from_str_radix(std::str::from_utf8(text).ok()?.trim_matches([' ', '\0']), 8).ok(),
-    }
-}
-
-/// The content of all frames of a file.
-struct Zstd(BufReader<File>, FrameDecoder);
-
-impl Read for Zstd {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Self(file, frame) = self;
-        while frame.can_collect() == 0 {
-            if !frame.is_finished() {
-                frame
-                    .decode_blocks(&mut *file, BlockDecodingStrategy::UptoBlocks(1))
-                    .map_err(io::Error::other)?;
-            } else if file.fill_buf()?.is_empty() {
-                return Ok(0);
-            } else {
-                match frame.reset(&mut *file) {
-                    Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
-                        length,
-                        ..
-                    })) => file.seek_relative(length.into())?,
-                    begun => begun.map_err(io::Error::other)?,
-                }
-            }
-        }
-        frame.read(buffer)
     }
 }
 
