@@ -33,6 +33,10 @@ kubectl create --validate=false -f "$bases/setup.yaml" -f "$bases" >created 2>no
 [ "$(wc -l <created)" -ge 60 ]
 # The node has pod ranges that this cluster lacks, which an import refuses.
 kubectl delete nodes --all >/dev/null
+# An import removes the reference to an owner that does not exist, and must keep this one.
+owner=$(kubectl -n fields get deployments -o 'jsonpath={.items[0].metadata.name} {.items[0].metadata.uid}')
+kubectl -n fields patch configmap config --type json -p "[{op: replace, path: /metadata/ownerReferences/0/name, value: '${owner% *}'},
+    {op: replace, path: /metadata/ownerReferences/0/uid, value: '${owner#* }'}]" >/dev/null
 objects before.json
 stop_upstream_api
 
