@@ -1,5 +1,5 @@
 //! `kontiki upgrade apply` and `rollback` on installed hosts, through a real SSH server on each. `KONTIKI_DOCS_FULL` selects
-//! the long story with three servers, which starts with the program in `OLD` if that is set.
+//! the long story with three servers, which starts with the program in `OLD` if that is set, and one with a witness.
 
 use anyhow::{Context as _, Result};
 use tests::cluster::cache;
@@ -13,25 +13,30 @@ const HOSTS: [&str; 5] = ["first", "worker", "second", "third", "spare"];
 
 #[test]
 fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
-    match std::env::var_os("KONTIKI_DOCS_FULL") {
-        Some(_) => {
-            play(&HOSTS[..4], &["start_pod", "refusals", "package_failure", "failure", "resumption", "back"])
-        }
-        None => play(&HOSTS[..2], &["start_pod", "short", "back"]),
+    if std::env::var_os("KONTIKI_DOCS_FULL").is_none() {
+        return play(&HOSTS[..2], &old(), &["start_pod", "short", "back"]);
     }
+    let story = ["start_pod", "refusals", "package_failure", "failure", "resumption", "back"];
+    play(&HOSTS[..4], &old(), &story)?;
+    play(&["first", "worker", "second", "witness"], "", &["start_pod", "with_witness"])
 }
 
 #[test]
 fn an_older_cluster_keeps_its_containers_writes_history_and_backups() -> Result<()> {
-    if std::env::var_os("OLD").is_none() {
+    if old().is_empty() {
         skipped::report!("OLD is not set");
         return Ok(());
     }
-    play(&HOSTS, &["fill", "start_load", "forward", "backward", "forward", "commit", "recall"])
+    let story = ["fill", "start_load", "forward", "backward", "forward", "commit", "switch_on", "recall"];
+    play(&HOSTS, &old(), &story)
 }
 
-/// Installs the hosts, and plays parts of upgrade.sh on the first.
-fn play(names: &[&'static str], story: &[&'static str]) -> Result<()> {
+fn old() -> String {
+    std::env::var("OLD").unwrap_or_default()
+}
+
+/// Installs the hosts, and plays parts of upgrade.sh on the first. Without `old`, they begin with a copy of the present program.
+fn play(names: &[&'static str], old: &str, story: &[&'static str]) -> Result<()> {
     let has_ssh = cache()?.join("hosts/ssh").exists();
     let lacks_ssh = || (!has_ssh).then(|| ".ci/deps hosts unpacks an SSH server".into());
     if let Some(reason) = Local::unfit().or_else(Hosts::unfit).or_else(lacks_ssh) {
@@ -39,7 +44,6 @@ fn play(names: &[&'static str], story: &[&'static str]) -> Result<()> {
         return Ok(());
     }
     let (folder, hosts) = (tempfile::tempdir()?, Hosts::make(names.len())?);
-    let old = std::env::var("OLD").unwrap_or_default();
     let step = |part: &str| {
         Step::new(
             0,

@@ -118,10 +118,12 @@ prepare() {
                 'Ciphers aes128-gcm@openssh.com' >"$shared/ssh_config"
             "$shared/old/kontiki" install server --no-agent --no-check
             cp /var/lib/kontiki/server/*-token "$shared"
+            [ -n "$old" ] || kontiki token create --role witness >"$shared/witness-token"
             ;;
         worker | spare)
             "$installer" install agent "${join[@]}" "$shared/agent-token"
             ;;
+        witness) "$installer" install witness "${join[@]}" "$shared/witness-token" ;;
         *) "$installer" install server "${join[@]}" "$shared/join-token" ;;
     esac
     if [ -n "$old" ] && [ -S $own ]; then ctr --address $own "${image[@]}"; fi
@@ -142,6 +144,16 @@ short() {
     gives 0 "backup * written*server $first upgraded*node worker upgraded*2 of 2 hosts" apply "$shared/release"
     run new first worker
     recorded 2.0.0 worker
+}
+
+# The witness has the address of `third`.
+with_witness() {
+    gives 0 'server second upgraded*node worker upgraded*4 of 4 hosts' apply "$shared/release"
+    run new first second third worker
+    [ "$(kontiki member list | grep -c ' reachable')" = 3 ]
+    gives 0 'witness witness rolled back*hosts run their previous program' rollback
+    run old first second third worker
+    [ "$(container)" = "$(cat "$shared/container")" ]
 }
 
 refusals() {

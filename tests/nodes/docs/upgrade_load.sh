@@ -4,12 +4,14 @@
 backups=/var/backups/kontiki
 
 containers() {
-    kubectl get pods -l app=web -o 'jsonpath={range .items[*]}{.metadata.uid} {..containerID} {..restartCount} {..state}{"\n"}{end}'
+    kubectl get pods -o 'jsonpath={range .items[*]}{.metadata.uid} {..containerID} {..restartCount} {..state}{"\n"}{end}'
 }
 api() {
     curl -sS -m 15 --cacert "$shared/ca.crt" -H "Authorization: Bearer $token" "https://${addresses[$1]}:6443/api/v1/namespaces/load/configmaps" "${@:2}"
 }
 page() { [ "$(curl -fs -m 3 -H 'Host: shop.example' "http://$1/")" = written-once ]; }
+
+. tests/nodes/docs/upgrade_database.sh
 
 # Each node gets a pod that serves a file of its claim. It runs as root, because early versions let only root write there.
 fill() {
@@ -42,6 +44,7 @@ END
     kubectl create ingress web --rule='shop.example/*=web:80'
     kubectl rollout status statefulset/web --timeout=200s
     for pod in web-{0..3}; do kubectl exec "$pod" -- sh -c 'echo written-once >/data/index.html'; done
+    install_databases
     containers >"$shared/containers"
 
     $program backup schedule $backups --every 6h --keep 7d
@@ -87,6 +90,7 @@ start_load() {
     : >"$shared/failed"
     write >/dev/null 2>&1 &
     visit >/dev/null 2>&1 &
+    insert >/dev/null 2>&1 &
 }
 
 serves() { for address in 10.0.0.1{2..5}; do eventually page "$address"; done; }
@@ -101,6 +105,7 @@ intact() {
         api $server | grep -oP '"name": ?"\Kw\d+' | sort | comm -13 - /run/written | diff /dev/null -
     done
     diff /dev/null "$shared/failed"
+    has_rows
     $program get configmap/versions --at "rev:$(<"$shared/revision")" -o yaml | grep 'value: first'
     echo "$(wc -l </run/written) writes, $(wc -l <"$shared/visits") rounds of five requests"
 }
@@ -120,12 +125,14 @@ backward() {
 commit() {
     local before
     before=$(kontiki upgrade status)
+    features_wait
     kontiki upgrade commit
     # Only a commit that raises the feature level closes the way back.
     [ "$(kontiki upgrade status)" = "$before" ] || gives 7 'the upgrade is committed' rollback
     kontiki config set ingress-annotations=apply
     intact
     touch "$shared/stop"
+    eventually test -e "$shared/inserted"
 }
 
 # The new program uses what the old one has stored.
