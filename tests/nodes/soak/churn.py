@@ -23,6 +23,7 @@ KINDS = {
     "ResourceQuota": ("v1", "resourcequotas"),
     "Secret": ("v1", "secrets"),
     "Service": ("v1", "services"),
+    "StatefulSet": ("apps/v1", "statefulsets"),
 }
 SERVES = "trap exit TERM; mkdir /w; echo $0 >/w/index.html; httpd -f -h /w & wait"
 
@@ -101,7 +102,10 @@ class Round:
 
     def start_job(self):
         claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
-        self.apply("PersistentVolumeClaim", self.name, "data", spec=claim)
+        # A repository of each round would stay: servers remove those of deleted volumes once a day, by a timer.
+        metadata = {"name": "data", "annotations": {"kontiki.local/backup-interval": "never"}}
+        path = self.apply("PersistentVolumeClaim", self.name, "data", metadata=metadata, spec=claim)
+        self.cluster.claims.add(self.cluster.get(path)["metadata"]["uid"])
         volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
         script = "until timeout 3 wget -qO /data/page http://web; do sleep 1; done"
         spec = pod([script], volumes=volumes, restartPolicy="Never")
@@ -148,10 +152,10 @@ class Round:
                 cluster.must("DELETE", path)
         for path in [namespace, definition]:
             until(f"{path} is gone", lambda path=path: cluster.send("GET", path)[0] == 404)
-        until("the volume is gone", lambda: not cluster.get("/api/v1/persistentvolumes")["items"])
+        until("the volume is gone", lambda: name not in cluster.must("GET", "/api/v1/persistentvolumes"))
         until("the rollouts have ended", self.is_rolled_out)
 
     def is_rolled_out(self):
-        pods = self.cluster.get("/api/v1/pods")["items"]
+        pods = self.cluster.get("/api/v1/pods?labelSelector=app!=ledger")["items"]
         states = [(self.name in json.dumps(one["spec"]), one["status"]["phase"]) for one in pods]
         return states == [(True, "Running")] * (len(HOSTS) + 1)

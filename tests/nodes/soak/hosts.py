@@ -54,6 +54,8 @@ class Cluster:
         self.environment |= {"KONTIKI_AUDIT_LOG_MAXSIZE": "1", "KONTIKI_AUDIT_LOG_MAXBACKUP": "2"}
         self.days, self.calls = 0, 0
         self.connections, self.tls = {}, None
+        # The uids, which are in the paths of their images.
+        self.claims = set()
 
     def command(self, *words):
         subprocess.run([self.program, *words], env=self.environment, check=True, stdout=subprocess.DEVNULL)

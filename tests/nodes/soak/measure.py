@@ -19,6 +19,7 @@ FOLDERS = {
     "containerd": "containerd",
     "run": "containerd",
     "root": "root",
+    "volumes": "backup of a volume",
     "log": "host logs",
     "kontiki.log": "host logs",
     "kontiki.log.1": "host logs",
@@ -43,6 +44,24 @@ def of_files(top, rest):
     for size, path in (line.split(" ", 1) for line in listed.splitlines()):
         name = next((name for folder, name in FOLDERS.items() if path.startswith(f"{folder}/")), rest)
         found.update({f"{name} KiB": int(size), f"{name} files": 1})
+    return found
+
+
+def loop_devices(cluster):
+    """Counts the loop devices of the machine that have an image of a present or former claim of the cluster."""
+    files = lines("losetup", "--list", "--noheadings", "--output", "BACK-FILE")
+    return sum(any(uid in file for uid in cluster.claims) for file in files)
+
+
+def snapshots(cluster):
+    return len(list(cluster.folder.glob("backups/volumes/*/snapshots/*")))
+
+
+def of_backups(cluster):
+    """The backups of a volume expire by a timer of a day, so only their mean size must not grow."""
+    found = of_files(cluster.folder / "backups", "backups")
+    del found["backup of a volume files"]
+    found["backup of a volume KiB"] //= max(1, snapshots(cluster))
     return found
 
 
@@ -87,5 +106,5 @@ def sample(cluster):
     moving = ["tasks", "open files", "conntrack entries"]
     found["servers"] = {quantity: sum(found[host].pop(quantity) for host in SERVERS) for quantity in moving}
     found["balancer"] = of_process(int((cluster.folder / "balancer.pid").read_text()))
-    found["shared"] = of_files(cluster.folder / "backups", "backups")
+    found["shared"] = {**of_backups(cluster), "loop devices": loop_devices(cluster)}
     return {(quantity, host): value for host, values in found.items() for quantity, value in values.items()}

@@ -10,6 +10,8 @@ RETAINING = ("raft", "snapshots", "history", "audit", "series")
 
 def slack(quantity, value):
     """The difference between two samples that is no trend."""
+    if quantity == "loop devices":
+        return 0
     if quantity.endswith("KiB"):
         return 512 + value * 0.05
     # Entries expire by time, so their number depends on the speed of the rounds.
@@ -39,6 +41,8 @@ def remaining(churn, end):
 
     >>> remaining([{("mounts", "a"): 30, ("threads", "a"): 9}], {("mounts", "a"): 40, ("threads", "a"): 10})
     ['mounts of a is 40, and began with 30']
+    >>> remaining([{("loop devices", "a"): 1}], {("loop devices", "a"): 2})
+    ['loop devices of a is 2, and began with 1']
     """
     found = []
     for (quantity, host), value in end.items():
