@@ -7,6 +7,7 @@ use std::time::Duration;
 use ::runtime::failure::{is_already_exists, is_not_found};
 use ::runtime::{PatchKind, Resource};
 use api_objects::copies::SPACE;
+use api_objects::directories::KEPT;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
@@ -61,6 +62,10 @@ async fn register_once(shared: &Shared, port: Option<u16>) -> Result<Node, kube:
     let mut fresh = object::fresh(&shared.options, &shared.facts, &observation);
     let space = volumes::reclaim::first_space(shared).await;
     fresh.metadata.annotations.get_or_insert_default().insert(SPACE.to_owned(), space);
+    // Without this list, an undelete would give a claim an empty volume although the node has its data.
+    if let Ok(Some(kept)) = volumes::copies::deleted::listing().await {
+        fresh.metadata.annotations.get_or_insert_default().insert(KEPT.to_owned(), kept);
+    }
     // Without this list, the controllers would detach the mounted volumes of pods that were deleted in the meantime.
     let used = volumes::in_use(shared).map_err(|error| kube::Error::Service(error.into()))?;
     fresh.status.get_or_insert_default().volumes_in_use = Some(used).filter(|used| !used.is_empty());

@@ -30,6 +30,8 @@ pub(super) enum OrderError {
     Named { directory: String },
     #[error("{directory} is no longer the data of its volume")]
     NotNamed { directory: String },
+    #[error("the claim of the volume {volume} has been deleted")]
+    Deleted { volume: String },
     #[error("the pod with the uid {uid} still has {directory}")]
     InUse { directory: String, uid: String },
     #[error("the data of the volume {volume} is no longer on its node; restore it from a backup")]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ::runtime::{Resource, failure};
 use api_objects::copies::Place;
+use api_objects::directories;
 use json_tree::Value;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -190,6 +191,10 @@ impl Orders {
             self.shared.objects.required(&Resource::of::<PersistentVolume>(), "", &place.volume).await?;
         if Place::of(&volume).as_ref() != Some(place) {
             return Err(OrderError::NotNamed { directory: place.directory() });
+        }
+        // A copy that came back now would not be set aside again, and an undelete would not find it.
+        if directories::is_released(&volume, &self.shared.options.node_name) {
+            return Err(OrderError::Deleted { volume: place.volume.clone() });
         }
         volumes::check_node(&self.shared, &volume["spec"]).await?;
         if let Some(opened) = lock.open().await? {

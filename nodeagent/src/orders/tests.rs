@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api_objects::copies::Place;
-use api_objects::directories::{PROVISIONED_BY, PROVISIONER};
+use api_objects::directories::{self, PROVISIONED_BY, PROVISIONER, RELEASED};
 use json_tree::json;
 use tokio::io::DuplexStream;
 use tokio::task::JoinHandle;
@@ -74,6 +74,25 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
     for count in [0, 2] {
         check_refused(&bench, Order::Backup(vec![source.clone(); count]), "each of its volumes once").await;
     }
+}
+
+#[tokio::test]
+async fn a_late_order_does_not_bring_back_the_data_of_a_deleted_claim() {
+    let (bench, place) = (Bench::new().await, Place::parse("pvc-test_first").unwrap());
+    let mut volume = json!({
+        "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } },
+        "spec": { "claimRef": { "uid": "a" }, "persistentVolumeReclaimPolicy": "Delete" },
+    });
+    place.assign(&mut volume, "elsewhere");
+    let release = directories::release(&volume, &bench.shared.options.node_name);
+    volume["metadata"]["annotations"][RELEASED] = release.into();
+    bench.api.put("/api/v1/persistentvolumes", volume.clone());
+    let send = Order::Send { place, stillness: Stillness::Stopped };
+    check_refused(&bench, send.clone(), "has been deleted").await;
+    // An undeleted claim has another uid, so the order gets as far as the next check.
+    directories::pass_on(&mut volume, "b");
+    bench.api.put("/api/v1/persistentvolumes", volume);
+    check_refused(&bench, send, "on another node").await;
 }
 
 #[tokio::test]

@@ -57,6 +57,11 @@ cluster resume agent-0
 shows '' kubectl get pv "$reversed" "$undeleted" "$lost" "$spared" --ignore-not-found
 shows 'moved rescued' files agent-0 'pvc-*'
 shows 'reversed undeleted' files agent-0 '.deleted.*'
+# The first version of a new Node object names this data, so that an undelete finds it at any moment.
+since=$(field node/agent-0 .metadata.resourceVersion)
+kubectl delete node agent-0 >/dev/null
+registered() { kubectl get --raw "/api/v1/nodes?watch=1&timeoutSeconds=1&resourceVersion=$since" | grep '"type":"ADDED"'; }
+shows '*"kontiki.local/deleted-volumes":"pvc-*' registered
 "$KONTIKI" undelete pvc/c-undeleted >/dev/null
 job reader agent-0 '' 'cat /next/* /rescuer/* /c-undeleted/*' next rescuer c-undeleted
 shows $'c-moved\nc-rescued\nc-undeleted' kubectl logs reader
