@@ -40,5 +40,6 @@ fn fill(injection: &Injection<'_>, directory: &str, run: impl Fn(&str) -> Result
         "mountpoint -q {directory} && if fallocate -l 1T {directory}/filler; then false; else [ -s {directory}/filler ]; fi"
     ))?;
     let effect = injection.hold();
-    run(&format!("rm {directory}/filler")).map(|()| effect)
+    // A power cut would bring the file back otherwise.
+    run(&format!("rm {directory}/filler && sync -f {directory}")).map(|()| effect)
 }
