@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use command::failure::{Code, Failure};
 
 use crate::files::Files;
-use crate::{names, scan};
+use crate::{ctr, names, scan};
 
 /// The namespaces of containerd that are searched without `CONTAINERD_NAMESPACE`: that of `ctr` and `nerdctl`, and that of
 /// Kubernetes.
@@ -60,12 +60,12 @@ impl Engine {
         let image = if is_id { image.to_owned() } else { names::complete(image) };
         let own = std::env::var("CONTAINERD_NAMESPACE").ok().filter(|namespace| !namespace.is_empty());
         let namespaces = own.as_deref().map_or(NAMESPACES.to_vec(), |own| vec![own]);
+        let verb = ctr::export_words();
         // A pulled image usually has only the platform of this machine, and the export of all then fails. So does the list for
         // Docker if indexes are nested.
         let exports = namespaces.into_iter().flat_map(|namespace| {
-            let export = |flags: &[&str]| {
-                words(&[&["ctr", "-n", namespace, "images", "export"], flags, &["-", &image]].concat())
-            };
+            let export =
+                |flags: &[&str]| words(&[&["ctr", "-n", namespace], verb, flags, &["-", &image]].concat());
             [export(&["--skip-manifest-json", "--all-platforms"]), export(&["--skip-manifest-json"])]
         });
         exports.collect()

@@ -5,6 +5,7 @@
 //! defines no flags, and the caller provides the connection.
 
 mod compression;
+pub mod ctr;
 mod engine;
 mod fault;
 mod files;

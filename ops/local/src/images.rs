@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use command::failure::{Code, Failure, Step};
 use command::process::run;
 use command::shell;
+use kontiki_images::ctr::export_words;
 use kontiki_images::names::{complete, is_path};
 use nodeagent::runtime::Runtime;
 use nodeagent::runtime::cri::Cri;
@@ -110,7 +111,7 @@ pub fn copy_all(from: &Host, to: &Host) -> Result<usize, Failure> {
 /// Copies an image from one host to another, which is faster than another export by Docker.
 fn copy(from: &Host, to: &Host, name: &str) -> Result<(), Failure> {
     let socket = from.runtime_socket().to_string_lossy().into_owned();
-    let export = ["ctr", "-a", &socket, "-n", "k8s.io", "images", "export", "-", name];
+    let export = [&["ctr", "-a", &socket, "-n", "k8s.io"], export_words(), &["-", name]].concat();
     copied(to, &export)?
         .map_err(|why| Failure::new(Code::Other, format!("cannot copy the image to {}", to.name)).why(why))
 }
@@ -126,8 +127,8 @@ fn load_into(host: &Host, from: &str) -> Result<(), Failure> {
         return Err(Failure::new(Code::NotFound, format!("no such image archive: {from}"))
             .fix("create one with `docker save` or `examples/images/build`"));
     }
-    let full = complete(from);
-    let containerd = NAMESPACES.map(|namespace| vec!["ctr", "-n", namespace, "images", "export", "-", &full]);
+    let (full, verb) = (complete(from), export_words());
+    let containerd = NAMESPACES.map(|namespace| [&["ctr", "-n", namespace], verb, &["-", &full]].concat());
     let mut reasons = Vec::new();
     for command in [vec!["docker", "save", from]].iter().chain(&containerd) {
         match copied(host, command)? {

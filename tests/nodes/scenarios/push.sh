@@ -53,6 +53,23 @@ shows '*cannot read*' ends 6 image push "$work/missing.tar"
 # The containerd of the first host takes the place of a local one.
 shows '*example.com/copy:1 pushed to all namespaces*' ends 0 env CONTAINERD_ADDRESS="$FOLDER/server-0/containerd.sock" \
     "$KONTIKI" image push --from containerd --all-namespaces --name example.com/copy:1 busybox:1.36
+# The ctr of containerd 2 cuts off an export without --local, and exits with 0. This one always does.
+mkdir cutting
+cat >cutting/ctr <<END
+#!/bin/bash
+case "\$*" in
+    *export*--help) echo '   --local   without the transfer service' ;;
+    *export*--local*)
+        $(command -v ctr) images export --help | grep -q -e --local || set -- \${@/--local}
+        exec $(command -v ctr) "\$@" ;;
+    *export*) $(command -v ctr) "\$@" | head -c 100000 ;;
+    *) exec $(command -v ctr) "\$@" ;;
+esac
+END
+chmod +x cutting/ctr
+cutting=(env PATH="$PWD/cutting:$PATH" CONTAINERD_ADDRESS="$FOLDER/server-0/containerd.sock" "$KONTIKI")
+shows '*example.com/copy:1 pushed*' ends 0 "${cutting[@]}" image push --from containerd --all-namespaces --name example.com/copy:1 busybox:1.36
+"${cutting[@]}" local image load --name "${FOLDER##*/}" busybox:1.36 >/dev/null
 build other --architecture riscv64
 shows '*warning: * is for linux/riscv64, and cannot run on nodes with *' ends 0 "$KONTIKI" image push "$work/site.tar"
 
