@@ -167,6 +167,7 @@ fn run(
         let node = Node::create(binaries, options.hosts(), options.network.as_deref(), options.rest)?;
         if options.beyond {
             node.add_zones(binaries)?;
+            node.use_directories()?;
         }
         (suite.network, suite.nodes) = (Some(node.network()), node.hosts().len());
         let outcomes =

@@ -82,6 +82,15 @@ impl Node {
         self.hosts().iter().try_for_each(|host| self.kubectl(binaries, &label(host)))
     }
 
+    /// Makes new volumes directories. The tests of StatefulSets claim about 200 GiB at once, and a volume with a size takes all
+    /// of it from the disk.
+    pub fn use_directories(&self) -> Result<()> {
+        let mut command = Command::new(::tests::cluster::kontiki()?);
+        command.args(["config", "set", "sized-volumes=false", "--kubeconfig"]).arg(&self.local.kubeconfig);
+        anyhow::ensure!(command.status()?.success(), "cannot set sized-volumes");
+        Ok(())
+    }
+
     /// Installs the definitions of volume snapshots and their controller, whose manifests are in the folder `snapshots`.
     pub fn add_snapshots(&self, binaries: &Path) -> Result<()> {
         self.kubectl(binaries, "apply --filename snapshots")
