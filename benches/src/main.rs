@@ -54,7 +54,7 @@ pub(crate) struct Options {
     /// Size of the volumes of the cases `backup`, in percent of 2 GB and of 200,000 files.
     #[arg(long, env = "VOLUME_PERCENT", default_value = "100")]
     volume_percent: usize,
-    /// Fail if a count of the case `instructions` exceeds the recorded one by more than 5 %.
+    /// Fail if a count of the case `instructions` is more than 5 % above the recorded one, or 25 % below it.
     #[arg(long, conflicts_with_all = ["quick", "old", "kubeconfig"])]
     check: bool,
     /// A directory in which the case `instructions` keeps the profile of each row, for `callgrind_annotate`.
