@@ -43,8 +43,8 @@ pub(super) const ROWS: [(&str, Request, u32); 13] = [
     ("get_pod_protobuf", Request::GetPodProtobuf, 182),
     ("apply_deployment", Request::ApplyDeployment, 916),
     ("apply_unchanged", Request::ApplyDeployment, 369),
-    ("create_custom", Request::CreateCustom, 263),
-    ("patch_custom_status", Request::PatchCustomStatus, 290),
+    ("create_custom", Request::CreateCustom, 286),
+    ("patch_custom_status", Request::PatchCustomStatus, 271),
 ];
 
 const CUSTOM: &str = "gadgets";
