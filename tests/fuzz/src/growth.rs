@@ -23,6 +23,7 @@ mod queries;
 mod server;
 mod traffic;
 mod uses;
+mod wire;
 mod writes;
 
 use std::sync::LazyLock;

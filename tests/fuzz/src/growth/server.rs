@@ -3,13 +3,18 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use apiserver::Local;
+use access::tokens::Signer;
+use access::{UserInfo, groups};
+use apiserver::{ApiServer, Config, Local};
 use bytes::Bytes;
 use fields::bases::{self, Base, Target};
-use fields::peer::{Line, Peer};
 use http_body_util::{BodyExt as _, Full};
+use raft_store::{Options, Seams, Store};
+use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tower::ServiceExt as _;
+
+use super::wire::Wire;
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const YAML: &str = "application/yaml";
@@ -27,7 +32,7 @@ pub(super) struct Server {
     pub(super) client: Local,
     /// Valid objects that set every field, for each kind.
     pub(super) bases: Vec<Base>,
-    _peer: Peer,
+    pub(super) wire: Wire,
 }
 
 impl Server {
@@ -39,9 +44,8 @@ impl Server {
             .enable_all()
             .build()
             .expect("a runtime");
-        let peer = runtime.block_on(Peer::ours()).expect("a server in memory");
-        let Ok(Line::Local(client)) = runtime.block_on(peer.line()) else { panic!("no client in memory") };
-        let server = Self { runtime, client, bases: bases::all().expect("the bases"), _peer: peer };
+        let (client, wire) = runtime.block_on(serve());
+        let server = Self { runtime, client, bases: bases::all().expect("the bases"), wire };
         for base in bases::setup().expect("the setup") {
             let Target::Collection { path, .. } = &base.target else { continue };
             assert_eq!(
@@ -98,6 +102,20 @@ impl Server {
         );
         answer
     }
+}
+
+/// Starts an API server without controllers, and returns both clients of its administrator.
+async fn serve() -> (Local, Wire) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (wire, tls) = Wire::to(&listener);
+    let mut config = Config::new(Signer::generate());
+    config.tls = Some(tls);
+    let store = Store::open(Options::in_memory(), Seams::system()).await.expect("a store in memory");
+    let api = ApiServer::new(config, store);
+    api.bootstrap().await;
+    let client = api.local(UserInfo::authenticated("kubernetes-admin", &[groups::MASTERS]), "fields");
+    tokio::spawn(async move { api.serve(listener).await.expect("the server accepts connections") });
+    (client, wire)
 }
 
 pub(super) fn request(

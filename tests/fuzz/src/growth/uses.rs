@@ -143,10 +143,8 @@ impl Stored<'_> {
         println!("leaving {count} watches unread");
         within(self.history_bytes, || {
             SERVER.runtime.block_on(async {
-                let mut replies = Vec::new();
-                for _ in 0..count {
-                    replies.push(SERVER.client.clone().oneshot(self.watch_request(JSON)).await);
-                }
+                let replies = SERVER.wire.open(&self.watch_request(JSON), count).await;
+                assert!(replies.iter().all(|reply| reply.status() == 200), "a watch is refused");
                 // They take turns on the only worker with this one, so they can get as far.
                 self.read_events(JSON).await;
             });
