@@ -67,7 +67,7 @@ case "\$*" in
 esac
 END
 chmod +x cutting/ctr
-cutting=(env PATH="$PWD/cutting:$PATH" CONTAINERD_ADDRESS="$FOLDER/server-0/containerd.sock" "$KONTIKI")
+cutting=(env PATH="$PWD/cutting:$PATH" DOCKER_HOST="unix://$PWD/absent.sock" CONTAINERD_ADDRESS="$FOLDER/server-0/containerd.sock" "$KONTIKI")
 shows '*example.com/copy:1 pushed*' ends 0 "${cutting[@]}" image push --from containerd --all-namespaces --name example.com/copy:1 busybox:1.36
 "${cutting[@]}" local image load --name "${FOLDER##*/}" busybox:1.36 >/dev/null
 build other --architecture riscv64
