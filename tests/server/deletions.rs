@@ -105,13 +105,16 @@ impl Cluster {
     }
 }
 
+fn widgets(group: &str) -> Value {
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let names = json!({"kind": "Widget", "plural": "widgets"});
+    json!({"spec": {"group": group, "scope": "Namespaced", "names": names, "versions": [version]}})
+}
+
 /// A namespace and a definition, and trees of ConfigMaps with pods and custom objects as their leaves.
 async fn populate(cluster: &mut Cluster, random: &mut Random, namespace: &str) -> Result<Vec<Object>> {
     let group = format!("{namespace}.example.com");
-    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
-    let names = json!({"kind": "Widget", "plural": "widgets"});
-    let definition =
-        json!({"spec": {"group": group, "scope": "Namespaced", "names": names, "versions": [version]}});
+    let definition = widgets(&group);
     let mut objects = Vec::new();
     for (resource, name, collection, content) in [
         ("namespaces", namespace.to_owned(), NAMESPACES, json!({})),
@@ -237,6 +240,39 @@ async fn each_deletion_is_attributed_to_the_person_who_asked() -> Result<()> {
         }
     }
     ensure!(completed > 0, "seed {seed}: no deletion was completed by another writer");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_owner_goes_only_after_its_dependent_of_a_new_kind_is_orphaned_or_deleted() -> Result<()> {
+    let (mut cluster, none) = (Cluster::start().await?, &Value::Null);
+    let maps = "/api/v1/namespaces/default/configmaps";
+    // The garbage collector may not have started before the first deletion.
+    for (number, policy) in ["Orphan", "Foreground", "Orphan"].into_iter().enumerate() {
+        let group = format!("g{number}.example.com");
+        let mut definition = widgets(&group);
+        definition["metadata"]["name"] = json!(format!("widgets.{group}"));
+        cluster.must(JANITOR, "POST", DEFINITIONS, &definition).await?;
+        let owner = cluster.must(JANITOR, "POST", maps, &json!({"metadata": {"name": "owner"}})).await?;
+        let uid = &owner["metadata"]["uid"];
+        let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid, "blockOwnerDeletion": true});
+        let metadata = json!({"name": "widget", "ownerReferences": [reference]});
+        let widget = json!({"apiVersion": format!("{group}/v1"), "kind": "Widget", "metadata": metadata});
+        let collection = format!("/apis/{group}/v1/namespaces/default/widgets");
+        cluster.must(JANITOR, "POST", &collection, &widget).await?;
+
+        let path = format!("{maps}/owner");
+        cluster.must(JANITOR, "DELETE", &path, &json!({"propagationPolicy": policy})).await?;
+        let is_gone =
+            async || Ok(cluster.send(JANITOR, "GET", &path, none).await?.0 == StatusCode::NOT_FOUND);
+        Wait::MINUTE.until(&path, is_gone).await?;
+        let (status, widget) = cluster.send(JANITOR, "GET", &format!("{collection}/widget"), none).await?;
+        let expected = if policy == "Orphan" { StatusCode::OK } else { StatusCode::NOT_FOUND };
+        ensure!(
+            status == expected && widget["metadata"]["ownerReferences"][0].is_null(),
+            "{policy}: {widget}"
+        );
+    }
     Ok(())
 }
 

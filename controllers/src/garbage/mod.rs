@@ -2,7 +2,8 @@
 //!
 //! It follows the metadata of all resources that the server serves. It reads discovery again when a
 //! definition of resources changes, because definitions are followed as well, and when a reference contains
-//! an unknown kind.
+//! an unknown kind. Unlike upstream, it lets an owner go only when it follows the resources of new definitions, so that it
+//! does not delete a dependent that was to be orphaned.
 //!
 //! Upstream: `pkg/controller/garbagecollector`.
 
@@ -257,11 +258,16 @@ impl Collector {
 
     /// Removes the finalizer of an object without blocking dependents, or queues these dependents.
     async fn await_dependents(&self, resource: &Resource, identity: &Identity) -> Result<Next, kube::Error> {
-        let blocking: Vec<(String, bool)> = {
+        let find_blocking = || -> Vec<(String, bool)> {
             let graph = self.known.lock();
             let items = graph.blocking(&identity.uid);
             items.iter().map(|item| (item.uid().to_owned(), item.foreground())).collect()
         };
+        let mut blocking = find_blocking();
+        if blocking.is_empty() {
+            self.monitors.caught_up().await;
+            blocking = find_blocking();
+        }
         if blocking.is_empty() {
             return self.release(resource, identity, FOREGROUND).await;
         }
@@ -274,6 +280,7 @@ impl Collector {
     }
 
     async fn orphan(&self, uid: &str) -> Result<Next, kube::Error> {
+        self.monitors.caught_up().await;
         let Some(item) = self.known.lock().get(uid).cloned() else { return Ok(Next::Change) };
         let identity = item.identity();
         let Some(resource) = self.resource(&identity) else { return Ok(Next::Retry) };

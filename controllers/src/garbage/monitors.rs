@@ -1,12 +1,14 @@
 //! Follows the metadata of every served resource and passes the changes on to the graph.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use runtime::{Cache, Client, Object as _, Resource, Source};
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::SharedGraph;
@@ -25,7 +27,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(5);
 /// Time until the next discovery if that of a group has failed. Its server can return without a change of its definition.
 const RETRY_GROUP: Duration = Duration::from_secs(30);
-/// Time after which garbage collection starts even if a resource could not be listed.
+/// Time after which garbage collection goes on even if a new resource could not be listed.
 const SYNC_MAX: Duration = Duration::from_secs(30);
 
 /// The receivers of changes.
@@ -36,15 +38,25 @@ pub(super) struct Listeners {
     pub(super) freed: UsageListener,
 }
 
+/// The watch of one resource.
+struct Monitor {
+    cache: Cache<Ownership>,
+    cancel: CancellationToken,
+    started: Instant,
+}
+
 /// The followed resources.
 pub(super) struct Monitors {
     reader: Client,
     discovery: Client,
     listeners: Listeners,
     catalog: RwLock<Catalog>,
-    followed: Mutex<BTreeMap<Resource, (Cache<Ownership>, CancellationToken)>>,
+    followed: Mutex<BTreeMap<Resource, Monitor>>,
     stale: Arc<Notify>,
-    ready: watch::Sender<bool>,
+    /// The number of observed changes of definitions.
+    changes: Arc<AtomicU64>,
+    /// The number of these changes that the last discovery covers. `None` before the first one.
+    covered: watch::Sender<Option<u64>>,
     cancel: CancellationToken,
 }
 
@@ -62,7 +74,8 @@ impl Monitors {
             catalog: RwLock::default(),
             followed: Mutex::default(),
             stale: Arc::default(),
-            ready: watch::Sender::new(false),
+            changes: Arc::default(),
+            covered: watch::Sender::new(None),
             cancel,
         })
     }
@@ -78,11 +91,12 @@ impl Monitors {
 
     async fn refresh_all(&self) {
         loop {
+            let changes = self.changes.load(Ordering::SeqCst);
             let pause = match Catalog::read(&self.discovery).await {
                 Ok(catalog) => {
                     let pause = (!catalog.failed.is_empty()).then_some(RETRY_GROUP);
                     self.adopt(catalog);
-                    self.ready.send_replace(true);
+                    self.covered.send_replace(Some(changes));
                     pause
                 }
                 Err(error) => {
@@ -102,19 +116,32 @@ impl Monitors {
     /// Waits until every followed resource has been listed, but not longer than [`SYNC_MAX`].
     pub(super) fn synced(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut ready = self.ready.subscribe();
-            // The sender lives as long as `self`.
-            let _ = ready.wait_for(|ready| *ready).await;
-            let caches: Vec<_> = self.lock().values().map(|(cache, _)| cache.synced()).collect();
-            let all = async {
-                for synced in caches {
-                    synced.await;
-                }
-            };
-            if tokio::time::timeout(SYNC_MAX, all).await.is_err() {
+            if !self.listed_after(0).await {
                 tracing::warn!("garbage collection starts without some resources, which could not be listed");
             }
         })
+    }
+
+    /// Waits until the graph has the objects of all resources whose definitions have been observed. Later changes of
+    /// definitions do not prolong the wait.
+    pub(super) async fn caught_up(&self) {
+        self.listed_after(self.changes.load(Ordering::SeqCst)).await;
+    }
+
+    /// Waits for a discovery that covers so many changes, and for the lists of its resources. Returns whether all have come.
+    async fn listed_after(&self, changes: u64) -> bool {
+        // The sender lives as long as `self`.
+        let _ = self.covered.subscribe().wait_for(|covered| *covered >= Some(changes)).await;
+        let lists: Vec<_> = self
+            .lock()
+            .values()
+            .map(|monitor| (monitor.started + SYNC_MAX, monitor.cache.synced()))
+            .collect();
+        let mut are_listed = true;
+        for (deadline, list) in lists {
+            are_listed &= tokio::time::timeout_at(deadline, list).await.is_ok();
+        }
+        are_listed
     }
 
     /// Requests a new discovery.
@@ -154,11 +181,11 @@ impl Monitors {
             catalog.failed.iter().map(|(group_version, _)| group_version.clone()).collect();
         *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = catalog;
         let mut followed = self.lock();
-        followed.retain(|resource, (_, cancel)| {
+        followed.retain(|resource, monitor| {
             // Resources of a group stay while its discovery fails, because its server may be back soon.
             let keep = wanted.contains(resource) || unreadable.contains(&resource.api_version());
             if !keep {
-                cancel.cancel();
+                monitor.cancel.cancel();
             }
             keep
         });
@@ -167,8 +194,9 @@ impl Monitors {
         }
     }
 
-    fn follow(&self, resource: Resource) -> (Cache<Ownership>, CancellationToken) {
+    fn follow(&self, resource: Resource) -> Monitor {
         let cache = Cache::<Ownership>::new();
+        let changes = Arc::clone(&self.changes);
         let (listeners, stale) = (self.listeners.clone(), Arc::clone(&self.stale));
         let (group, plural) = (resource.group.to_string(), resource.plural.to_string());
         // Updates of these resources can reduce the usage that quotas count.
@@ -189,15 +217,16 @@ impl Monitors {
                 listeners.known.observe(GraphNode::new(&kind, new));
             }
             if defines {
+                changes.fetch_add(1, Ordering::SeqCst);
                 stale.notify_one();
             }
         });
         let cancel = self.cancel.child_token();
         tokio::spawn(cache.follow(self.reader.clone(), Source::metadata(&resource), cancel.clone()));
-        (cache, cancel)
+        Monitor { cache, cancel, started: Instant::now() }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Resource, (Cache<Ownership>, CancellationToken)>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Resource, Monitor>> {
         self.followed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

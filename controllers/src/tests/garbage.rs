@@ -68,3 +68,49 @@ async fn an_object_that_breaks_the_graph_is_set_aside_and_keeps_its_owner() {
     assert_eq!(api.get("pots", "owner")["metadata"]["finalizers"], json!(["orphan"]));
     assert_eq!(api.all("events")[0]["reason"], "SetAside");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_waits_for_a_new_resource_but_not_for_later_definitions_or_for_ever() {
+    const DEFINITIONS: &str = "customresourcedefinitions";
+    let api = Api::new();
+    let (has_lids, now_has_lids) = watch::channel(false);
+    let resource = |name: &str| json!({ "name": name, "kind": name, "verbs": ["delete", "list", "watch"] });
+    let group =
+        json!({ "name": "example.com", "versions": [{ "groupVersion": "example.com/v1", "version": "v1" }] });
+    let _leading = lead_with(&api, Controller::GarbageCollector, move |path| match path {
+        "/api/v1" => Some((200, json!({}))),
+        "/apis" => Some((200, json!({ "groups": [group] }))),
+        VERSION => {
+            let names = [DEFINITIONS, "pots"].into_iter().chain(now_has_lids.borrow().then_some("lids"));
+            Some((200, json!({ "resources": names.map(resource).collect::<Vec<_>>() })))
+        }
+        _ => path.ends_with("/lids").then(|| failure(500)),
+    });
+    pass(5).await;
+    let mut number = 0;
+    let mut define = async |count| {
+        for _ in 0..count {
+            number += 1;
+            api.merge(DEFINITIONS, &number.to_string(), json!({}));
+            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        }
+    };
+    let delete = |finalizer: &str| {
+        let leaving = json!({ "deletionTimestamp": "2020-01-01T00:00:00Z", "finalizers": [finalizer] });
+        api.merge("pots", finalizer, json!({ "metadata": leaving }));
+    };
+    let waiting = || api.all("pots").iter().filter(|pot| pot["metadata"]["finalizers"].is_array()).count();
+
+    has_lids.send_replace(true);
+    define(1).await;
+    delete("orphan");
+    delete("foregroundDeletion");
+    define(40).await;
+    assert_eq!(waiting(), 2);
+    define(30).await;
+    assert_eq!(waiting(), 0);
+    // The time for the resource that cannot be listed is not spent again.
+    delete("orphan");
+    define(8).await;
+    assert_eq!(waiting(), 0);
+}
