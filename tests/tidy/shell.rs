@@ -1,7 +1,9 @@
-//! No shell statement begins with `!` where its status has no effect.
+//! No shell statement begins with `!` where its status has no effect, and no pipeline fails by chance.
 //!
 //! `set -e` ignores a command that is negated with `!`, so `! test -e file` is a check that cannot fail. The rule reads the
 //! scripts, the shell blocks and test comments of documents, the commands of stories, and the strings in Rust and Python.
+//!
+//! With `pipefail`, a pipeline fails if its reader ends early and the writer has more to write, which depends on their timing.
 
 use std::path::Path;
 use std::sync::LazyLock;
@@ -32,6 +34,43 @@ fn no_shell_statement_ignores_its_negation() {
         "`set -e` ignores a statement that begins with `!`; write `! COMMAND || exit 1`:\n{}",
         wrong.join("\n")
     );
+}
+
+#[test]
+fn no_reader_ends_early_under_pipefail() {
+    let scripts = files(&root(), &|file: &Path| file.extension().is_some_and(|kind| kind == "sh"));
+    let text = |file: &Path| std::fs::read_to_string(file).expect("a script");
+    // The scripts of a folder source each other.
+    let strict: Vec<_> =
+        scripts.iter().filter(|file| text(file).contains("pipefail")).map(|file| file.parent()).collect();
+    let mut wrong = Vec::new();
+    for file in scripts.iter().filter(|file| strict.contains(&file.parent())) {
+        let lines = shell_lines("a.sh", &text(file)).into_iter().filter(|(_, line)| ends_early(line));
+        wrong.extend(lines.map(|(number, _)| format!("{}:{number}", shown(file))));
+    }
+    assert!(
+        wrong.is_empty(),
+        "the writer can get SIGPIPE; read everything, with `sed -n 1p` or `grep … >/dev/null`:\n{}",
+        wrong.join("\n")
+    );
+}
+
+#[test]
+fn finds_readers_that_end_early() {
+    for refused in ["a | head", "a | head -n 1", "a | head -1)", "a | grep -om1 b", "a |& grep -F -q b"] {
+        assert!(ends_early(refused), "{refused}");
+    }
+    for accepted in ["a || grep -q b c", "a | grep -o b", "a | head -c 9", "yes a | head -n 9", "a | headers"]
+    {
+        assert!(!ends_early(accepted), "{accepted}");
+    }
+}
+
+/// Whether a pipeline has a reader that stops after some lines. `yes` and a number of bytes cut the output on purpose.
+fn ends_early(line: &str) -> bool {
+    static READER: LazyLock<Regex> =
+        LazyLock::new(|| expression(r"[^|]\|&? *(head($|\)| -[n0-9])|grep( -\w+)* -[a-zA-Z]*[qm])"));
+    READER.is_match(line) && !line.contains("yes ")
 }
 
 #[test]

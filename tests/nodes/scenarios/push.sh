@@ -30,7 +30,7 @@ kubectl apply -f "$REPOSITORY/examples/images/pusher.yaml" >/dev/null
 kubectl create rolebinding pusher --clusterrole image-pusher --user developer --namespace shop >/dev/null
 eventually image list
 image push -q "$work/site.tar" | tee summary | grep -F '2 of 2 layers' >/dev/null
-grep 'kept on' summary | grep agent-0 | grep -q server-0
+grep 'kept on' summary | grep agent-0 | grep server-0 >/dev/null
 prints first
 shows '*cannot create*' ends 8 image push --all-namespaces "$work/site.tar"
 
@@ -60,7 +60,7 @@ cat >cutting/ctr <<END
 case "\$*" in
     *export*--help) echo '   --local   without the transfer service' ;;
     *export*--local*)
-        $(command -v ctr) images export --help | grep -q -e --local || set -- \${@/--local}
+        $(command -v ctr) images export --help | grep -e --local >/dev/null || set -- \${@/--local}
         exec $(command -v ctr) "\$@" ;;
     *export*) $(command -v ctr) "\$@" | head -c 100000 ;;
     *) exec $(command -v ctr) "\$@" ;;

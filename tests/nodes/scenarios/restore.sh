@@ -83,7 +83,7 @@ shows '*NotFound*' shop get configmap held --kubeconfig old-kubeconfig
 diff <(echo "$before") <(objects; workloads)
 shows 'web' fetch 172.30.0.1:30080
 
-first=$(find backups -name '*.snapshot' | sort | head -n 1)
+first=$(find backups -name '*.snapshot' | sort | sed -n 1p)
 admin backup schedule "$FOLDER/backups" --every 10s --keep 10s
 shows '*No such file*' ls "$first"
 shows '*cannot use /dev/null/backups*' ends 1 admin backup schedule /dev/null/backups

@@ -28,7 +28,7 @@ runs client
 mkdir first
 cp "$KUBECONFIG" server-0/server/join-token server-0/server/pki/{ca.crt,peer-ca.key,service-account.key} first/
 kubectl -n kube-system get secret front-proxy-ca -o 'jsonpath={.data}' >first/front-proxy
-invitation=$(admin token create --role server 2>/dev/null | grep -om1 'KT1[0-9a-f.]*')
+invitation=$(admin token create --role server 2>/dev/null | grep -o 'KT1[0-9a-f.]*' | sed -n 1p)
 admin backup export-keys "$FOLDER/first/keys" >/dev/null
 
 # Nothing signs before all servers trust it.

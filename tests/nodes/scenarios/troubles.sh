@@ -228,7 +228,7 @@ admin backup schedule "$FOLDER/backups"
 # verify: follows the advice of the status, if it has this one.
 verify() {
     local advice
-    advice=$("$KONTIKI" status -o json | grep -o 'backup verify [^"]*' | head -n 1) || true
+    advice=$("$KONTIKI" status -o json | grep -o 'backup verify [^"]*' | sed -n 1p) || true
     # shellcheck disable=SC2086
     [ -z "$advice" ] || "$KONTIKI" $advice >/dev/null
 }

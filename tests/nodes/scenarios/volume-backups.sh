@@ -130,7 +130,7 @@ kubectl annotate pod writer pre.hook.backup.velero.io/command- >/dev/null
 shows '0' field pod/writer '.status.containerStatuses[0].restartCount'
 
 # Without the password, only a changed file is noticed.
-pack=$(find "small/volumes/$second/data" -type f | head -n 1)
+pack=$(find "small/volumes/$second/data" -type f | sed -n 1p)
 printf damage | dd of="$pack" bs=1 seek=20 conv=notrunc status=none
 shows "*$second are not whole*" ends 10 "$KONTIKI" backup verify small --keys keys
 shows "*${pack##*/} has a wrong checksum*" ends 10 "$KONTIKI" backup verify small --data-dir none

@@ -78,7 +78,7 @@ configure ''
 shows '*no longer has its data*backups do not contain it*' admin restore persistentvolumeclaim/c-lost --at latest
 job again server-0 '' 'ls /c-lost /c-spared | xargs' c-lost c-spared
 shows '*no longer on this node*' kubectl events --for pod/again
-step=$(kubectl events --for pod/again | grep -om1 'kubectl annotate .*')
+step=$(kubectl events --for pod/again | grep -o 'kubectl annotate .*' | sed -n 1p)
 $step >/dev/null
 shows '/c-lost: /c-spared: spared' kubectl logs again
 shows 'moved rescued undeleted' files agent-0 '*'

@@ -74,7 +74,7 @@ roll() {
 
 none_failed() {
     kill -0 "$(cat traffic.pid)"
-    [ "$(sort -u traffic.log)" = "$PAGE" ] || { uniq -c traffic.log | head -n 20; false; }
+    [ "$(sort -u traffic.log)" = "$PAGE" ] || { uniq -c traffic.log | sed -n 1,20p; false; }
     echo "$(wc -l <traffic.log) requests to the Service so far, and none failed"
 }
 
