@@ -15,8 +15,10 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
+use runtime::metadata::position;
 use runtime::{Object as _, OwnerReference};
 
+use super::late::LateDependents;
 use super::ownership::Ownership;
 
 /// Number of absent owners that are remembered, as in upstream's cache.
@@ -77,6 +79,10 @@ impl GraphNode {
 
     pub(crate) fn namespace(&self) -> &str {
         self.object.namespace()
+    }
+
+    fn position(&self) -> u64 {
+        position(self.object.resource_version())
     }
 
     fn owners(&self) -> &[OwnerReference] {
@@ -181,6 +187,7 @@ pub(crate) struct Graph {
     dependents: BTreeMap<String, BTreeSet<String>>,
     absent: BTreeSet<Identity>,
     absent_order: VecDeque<Identity>,
+    late: LateDependents,
 }
 
 impl Graph {
@@ -192,6 +199,17 @@ impl Graph {
     pub(crate) fn dependents(&self, owner: &str) -> Vec<&GraphNode> {
         let uids = self.dependents.get(owner).into_iter().flatten();
         uids.filter_map(|uid| self.get(uid)).collect()
+    }
+
+    /// The observed dependents of an orphaning owner. Those that are observed later get it in [`Graph::late_owners`].
+    pub(crate) fn start_orphaning(&mut self, owner: &GraphNode) -> Vec<Identity> {
+        self.late.orphaning(owner.uid(), owner.position());
+        self.dependents(owner.uid()).iter().map(|item| item.identity()).collect()
+    }
+
+    /// The uids of the owners that would have orphaned an object if it had been observed in time.
+    pub(crate) fn late_owners(&self, uid: &str) -> Vec<String> {
+        self.late.owners_of(uid)
     }
 
     /// The dependents that must be deleted before the owner in a foreground deletion.
@@ -241,7 +259,7 @@ impl Graph {
             self.dependents.entry(reference.uid.clone()).or_default().insert(uid.to_owned());
         }
         let added = item.owners().iter().filter(|reference| !old_owners.contains(reference));
-        let mut is_doubtful = false;
+        let mut is_doubtful = self.late.observe(uid, item.position(), item.owners());
         for reference in added {
             is_doubtful |= self.is_doubtful(&item, reference, &mut found);
         }
@@ -259,6 +277,7 @@ impl Graph {
     pub(crate) fn remove(&mut self, uid: &str) -> Effects {
         let mut found = Effects::default();
         self.aside.remove(uid);
+        self.late.remove(uid);
         let Some(item) = self.items.take(uid) else { return found };
         for reference in item.owners() {
             self.unlink(&reference.uid, uid);

@@ -2,12 +2,13 @@
 //!
 //! It follows the metadata of all resources that the server serves. It reads discovery again when a
 //! definition of resources changes, because definitions are followed as well, and when a reference contains
-//! an unknown kind. Unlike upstream, it lets an owner go only when it follows the resources of new definitions, so that it
-//! does not delete a dependent that was to be orphaned.
+//! an unknown kind. Unlike upstream, it does not delete a dependent that was to be orphaned but had not been observed: it lets
+//! an owner go only when it follows the resources of new definitions, and it orphans the dependents that a watch reports late.
 //!
 //! Upstream: `pkg/controller/garbagecollector`.
 
 mod graph;
+mod late;
 mod monitors;
 mod ownership;
 mod plan;
@@ -197,6 +198,10 @@ impl Collector {
         }
         let identity = item.identity();
         let Some(resource) = self.resource(&identity) else { return Ok(Next::Retry) };
+        let late_owners = self.known.lock().late_owners(uid);
+        if !late_owners.is_empty() {
+            self.remove_owners(&resource, &identity, &late_owners).await?;
+        }
         let latest = match self.read(&resource, &identity).await? {
             Some(latest) => latest,
             None => {
@@ -284,8 +289,7 @@ impl Collector {
         let Some(item) = self.known.lock().get(uid).cloned() else { return Ok(Next::Change) };
         let identity = item.identity();
         let Some(resource) = self.resource(&identity) else { return Ok(Next::Retry) };
-        let dependents: Vec<Identity> =
-            self.known.lock().dependents(uid).iter().map(|item| item.identity()).collect();
+        let dependents = self.known.lock().start_orphaning(&item);
         let owner = [uid.to_owned()];
         let each = futures::stream::iter(dependents).map(|dependent| {
             let owner = &owner;

@@ -1,4 +1,5 @@
-//! An API in memory that knows an object by its resource and name. It validates nothing, and every patch is a merge patch.
+//! An API in memory that knows an object by its resource and name. It validates nothing, and every patch is a merge patch,
+//! which can also delete the items of a list by their uid.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -146,6 +147,10 @@ fn merge(into: &mut Value, patch: Value) {
                 merge(into.entry(name).or_insert(Value::Null), value);
             }
             into.retain(|_, value| !value.is_null());
+        }
+        (Value::Array(into), patch) if patch[0]["$patch"] == "delete" => {
+            let deleted = patch.as_array().unwrap();
+            into.retain(|item| deleted.iter().all(|deleted| deleted["uid"] != item["uid"]));
         }
         (into, patch) => *into = patch,
     }

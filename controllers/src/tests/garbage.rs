@@ -114,3 +114,42 @@ async fn an_owner_waits_for_a_new_resource_but_not_for_later_definitions_or_for_
     define(8).await;
     assert_eq!(waiting(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_dependent_is_orphaned_although_its_watch_reports_it_after_the_owner_has_gone() {
+    let api = Api::new();
+    let (is_stalled, now_is_stalled) = watch::channel(false);
+    let resource = |name: &str| json!({ "name": name, "kind": name, "verbs": ["delete", "list", "watch"] });
+    let group =
+        json!({ "name": "example.com", "versions": [{ "groupVersion": "example.com/v1", "version": "v1" }] });
+    let _leading = lead_with(&api, Controller::GarbageCollector, move |path| match path {
+        "/api/v1" => Some((200, json!({}))),
+        "/apis" => Some((200, json!({ "groups": [group] }))),
+        VERSION => Some((200, json!({ "resources": [resource("pots"), resource("lids")] }))),
+        _ => (path.ends_with("/lids") && *now_is_stalled.borrow()).then(|| failure(429)),
+    });
+    pass(5).await;
+    is_stalled.send_replace(true);
+    // This change ends the open watch.
+    api.merge("lids", "other", json!({}));
+    pass(1).await;
+
+    let owner = json!({ "apiVersion": "example.com/v1", "kind": "pots", "name": "owner", "uid": "owner" });
+    let owned = json!({ "metadata": { "ownerReferences": [owner] } });
+    api.merge("lids", "before", owned.clone());
+    let leaving =
+        json!({ "uid": "owner", "deletionTimestamp": "2020-01-01T00:00:00Z", "finalizers": ["orphan"] });
+    api.merge("pots", "owner", json!({ "metadata": leaving }));
+    pass(1).await;
+    assert!(api.get("pots", "owner")["metadata"]["finalizers"].is_null());
+    api.delete("pots", "owner");
+    api.merge("lids", "before", json!({ "spec": "changed" }));
+    api.merge("lids", "after", owned);
+    pass(1).await;
+    assert_eq!(api.all("lids").len(), 3);
+
+    is_stalled.send_replace(false);
+    pass(60).await;
+    assert_eq!(api.get("lids", "before")["metadata"]["ownerReferences"], json!([]));
+    assert!(api.get("lids", "after").is_null());
+}
