@@ -1,7 +1,8 @@
-//! What the garbage collector does while a server does not serve a resource.
+//! What the garbage collector does about objects and resources that it cannot see, or sees late.
 
-use json_tree::json;
+use json_tree::{Value, json};
 use tokio::sync::watch;
+use tokio_util::sync::DropGuard;
 
 use super::nodes::{failure, lead_with};
 use super::{Api, pass};
@@ -9,18 +10,29 @@ use crate::Controller;
 
 const VERSION: &str = "/apis/example.com/v1";
 
+/// Runs the collector with a server whose only group has the version [`VERSION`].
+fn collect(api: &Api, answer: impl Fn(&str) -> Option<(u16, Value)> + Send + 'static) -> DropGuard {
+    let group =
+        json!({ "name": "example.com", "versions": [{ "groupVersion": "example.com/v1", "version": "v1" }] });
+    lead_with(api, Controller::GarbageCollector, move |path| match path {
+        "/api/v1" => Some((200, json!({}))),
+        "/apis" => Some((200, json!({ "groups": [group] }))),
+        _ => answer(path),
+    })
+}
+
+fn resource(name: &str) -> Value {
+    json!({ "name": name, "kind": name, "verbs": ["delete", "list", "watch"] })
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_resource_that_is_not_served_is_neither_forgotten_nor_taken_for_deleted() {
     let api = Api::new();
     let (unserved, now_unserved) = watch::channel(VERSION.to_owned());
     // The resource has the name of the built-in ones that are not followed.
     let resource = json!({ "name": "events", "kind": "Event", "verbs": ["delete", "list", "watch"] });
-    let group =
-        json!({ "name": "example.com", "versions": [{ "groupVersion": "example.com/v1", "version": "v1" }] });
-    let _leading = lead_with(&api, Controller::GarbageCollector, move |path| match path {
+    let _leading = collect(&api, move |path| match path {
         _ if *now_unserved.borrow() == path => Some(failure(404)),
-        "/api/v1" => Some((200, json!({}))),
-        "/apis" => Some((200, json!({ "groups": [group] }))),
         VERSION => Some((200, json!({ "resources": [resource] }))),
         _ => None,
     });
@@ -46,8 +58,6 @@ async fn a_resource_that_is_not_served_is_neither_forgotten_nor_taken_for_delete
 async fn an_object_that_breaks_the_graph_is_set_aside_and_keeps_its_owner() {
     let api = Api::new();
     let resource = json!({ "name": "pots", "kind": "Pot", "verbs": ["delete", "list", "watch"] });
-    let group =
-        json!({ "name": "example.com", "versions": [{ "groupVersion": "example.com/v1", "version": "v1" }] });
     let owned_by = |uid: &str| {
         let owner = json!({ "apiVersion": "example.com/v1", "kind": "Pot", "name": uid, "uid": uid });
         json!({ "metadata": { "ownerReferences": [owner] } })
@@ -57,9 +67,7 @@ async fn an_object_that_breaks_the_graph_is_set_aside_and_keeps_its_owner() {
     api.merge("pots", "owner", json!({ "metadata": leaving }));
     api.merge("pots", "panicking", owned_by("owner"));
     api.merge("pots", "stray", owned_by("absent"));
-    let _leading = lead_with(&api, Controller::GarbageCollector, move |path| match path {
-        "/api/v1" => Some((200, json!({}))),
-        "/apis" => Some((200, json!({ "groups": [group] }))),
+    let _leading = collect(&api, move |path| match path {
         VERSION => Some((200, json!({ "resources": [resource] }))),
         _ => None,
     });
@@ -74,12 +82,7 @@ async fn an_owner_waits_for_a_new_resource_but_not_for_later_definitions_or_for_
     const DEFINITIONS: &str = "customresourcedefinitions";
     let api = Api::new();
     let (has_lids, now_has_lids) = watch::channel(false);
-    let resource = |name: &str| json!({ "name": name, "kind": name, "verbs": ["delete", "list", "watch"] });
-    let group =
-        json!({ "name": "example.com", "versions": [{ "groupVersion": "example.com/v1", "version": "v1" }] });
-    let _leading = lead_with(&api, Controller::GarbageCollector, move |path| match path {
-        "/api/v1" => Some((200, json!({}))),
-        "/apis" => Some((200, json!({ "groups": [group] }))),
+    let _leading = collect(&api, move |path| match path {
         VERSION => {
             let names = [DEFINITIONS, "pots"].into_iter().chain(now_has_lids.borrow().then_some("lids"));
             Some((200, json!({ "resources": names.map(resource).collect::<Vec<_>>() })))
@@ -119,12 +122,7 @@ async fn an_owner_waits_for_a_new_resource_but_not_for_later_definitions_or_for_
 async fn a_dependent_is_orphaned_although_its_watch_reports_it_after_the_owner_has_gone() {
     let api = Api::new();
     let (is_stalled, now_is_stalled) = watch::channel(false);
-    let resource = |name: &str| json!({ "name": name, "kind": name, "verbs": ["delete", "list", "watch"] });
-    let group =
-        json!({ "name": "example.com", "versions": [{ "groupVersion": "example.com/v1", "version": "v1" }] });
-    let _leading = lead_with(&api, Controller::GarbageCollector, move |path| match path {
-        "/api/v1" => Some((200, json!({}))),
-        "/apis" => Some((200, json!({ "groups": [group] }))),
+    let _leading = collect(&api, move |path| match path {
         VERSION => Some((200, json!({ "resources": [resource("pots"), resource("lids")] }))),
         _ => (path.ends_with("/lids") && *now_is_stalled.borrow()).then(|| failure(429)),
     });
