@@ -21,6 +21,13 @@ fn the_same_seed_gives_the_same_bytes() {
     }
 }
 
+/// Through the command, which users run with more seeds. The test above has the first two.
+#[test]
+fn further_seeds_pass() {
+    let mut chaos = std::process::Command::new(env!("CARGO_BIN_EXE_chaos"));
+    assert!(chaos.args(["plane", "--seeds", "3..10"]).status().expect("chaos starts").success());
+}
+
 #[test]
 fn every_bug_fails_exactly_its_check() {
     for bug in Bug::value_variants().iter().filter(|bug| !bug.breaks().0.needs_hosts()) {

@@ -2,6 +2,7 @@
 //!
 //! The filter `NAME::` selects a module.
 
+mod chaos;
 mod cluster_nodes;
 mod docs;
 mod ha;

@@ -13,6 +13,7 @@ pub mod local;
 pub mod mask;
 pub mod meter;
 pub mod process;
+pub mod python;
 pub mod random;
 pub mod recorded;
 pub mod server;

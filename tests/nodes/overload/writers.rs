@@ -15,7 +15,7 @@ const TRANSACTIONS: &str = "POST /kontiki/v1/transactions?dryRun=All&namespace=O
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 /// Beside other roles, the largest requests may always be the ones that have to make room. With `rehearses`, each input is therefore
-/// first sent alone. The stage `overload` also plays the writers without the others, and then each must be handled under load.
+/// first sent alone. `./x test overload` also plays the writers without the others, and then each must be handled under load.
 pub async fn prepare(cluster: &Cluster, rehearses: bool) -> Result<Load> {
     let (mut admin, mut load) =
         (cluster.admin().await?, Load::new("writers", &[200, 201, 400, 413, 422, 429, 504]));

@@ -80,7 +80,6 @@ fn volumes_have_the_paths_of_the_kubelet_and_can_be_nested_and_shared() -> Resul
     play("layout", 0)
 }
 
-/// Only the stage `images` of `./x test full` runs it.
 #[test]
 fn images_are_pushed_and_shared_without_trusting_tenants_or_nodes() -> Result<()> {
     play("images", 1)
@@ -209,13 +208,12 @@ fn status_names_what_is_no_longer_served_until_it_is_repaired() -> Result<()> {
     play("served", 1)
 }
 
-/// Only the stage `witness` of `./x test full` runs it.
 #[test]
 fn witness_keeps_the_write_of_a_lost_server_and_has_none_of_the_keys() -> Result<()> {
     play_in("ipv4", "witness", (2, 0))
 }
 
-/// Only the stage `acme` of `./x test full` runs it.
+/// Only `./x test full packets` runs it.
 #[test]
 fn acme_orders_each_certificate_once_and_only_for_the_holder_of_its_hosts() -> Result<()> {
     play_in("ipv4", "acme", (3, 0))

@@ -51,7 +51,7 @@ fn every_row_has_a_provocation_or_a_reason() -> Result<()> {
     Ok(())
 }
 
-/// The stage `troubles` of `./x test full` runs it. It takes about ten minutes.
+/// `./x test full nodes` runs it. It takes about ten minutes.
 #[test]
 fn every_server_names_each_trouble_until_its_repair() -> Result<()> {
     if std::env::var_os("KONTIKI_FULL").is_none_or(|value| value.is_empty()) {

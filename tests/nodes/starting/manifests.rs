@@ -55,7 +55,7 @@ async fn has_maps(site: &Site, wanted: &str) -> Result<()> {
 
 async fn status_has(site: &Site, parts: &[&str]) -> Result<()> {
     until("the status", async || {
-        let page = site.shell("sleep 0.3; $0 status --kubeconfig a.kubeconfig")?;
+        let page = site.shell("$0 status --kubeconfig a.kubeconfig")?;
         ensure!(parts.iter().all(|part| page.contains(part)), "{page}");
         Ok(true)
     })

@@ -116,18 +116,28 @@ fn stories_on_upstream() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
+/// The first tier of `./x test` has only this story with a node.
+#[test]
+fn the_example_runs_on_a_node() {
+    play_on_a_node("example", &["1.36"], |story| story.name == "web");
+}
+
 #[test]
 fn stories_on_a_node() {
+    play_on_a_node("stories", &KUBECTLS_ON_A_NODE, |_| true);
+}
+
+fn play_on_a_node(purpose: &str, versions: &[&'static str], is_wanted: fn(&Story) -> bool) {
     if let Some(reason) = Local::unfit() {
         skipped::report!("stories on a node ({reason})");
         return;
     }
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
-    let (update, versions) = plan(&KUBECTLS_ON_A_NODE);
+    let (update, versions) = plan(versions);
     // A cluster for each version: Events remain after their objects, so the next version would list them.
     let with = |version: &str| {
         let local =
-            Local::create(&format!("stories-{}", version.replace('.', "-"))).expect("kontiki local create");
+            Local::create(&format!("{purpose}-{}", version.replace('.', "-"))).expect("kontiki local create");
         let environment = [
             ("OUTSIDE", local.outside()),
             // A free port, because each version forwards one.
@@ -135,7 +145,8 @@ fn stories_on_a_node() {
             ("PUBLISHED", format!("http://127.0.0.1:{}", local.published)),
             ("EXAMPLES", examples.display().to_string()),
         ];
-        let played = play(version, &local.kubeconfig, stories("node"), &environment, update);
+        let wanted = stories("node").into_iter().filter(|(_, story)| is_wanted(story)).collect();
+        let played = play(version, &local.kubeconfig, wanted, &environment, update);
         let refused = audit::refused_writes(&local.folder()).expect("an audit log");
         let left = local.delete().expect("kontiki local delete");
         assert!(left.is_empty(), "left after the deletion of the cluster:\n{}", left.join("\n"));

@@ -15,9 +15,8 @@ mod target;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use tests::cluster::{cache, kontiki};
 
 use self::helm::Helm;
@@ -117,11 +116,11 @@ fn fetched(name: &str) -> Result<Option<PathBuf>> {
 
 /// Builds a program of this folder. The build cache is kept between runs.
 fn go_program(name: &str) -> Result<Option<PathBuf>> {
-    // Both programs use the same modules, so the second build reuses the results of the first.
-    static BUILDING: Mutex<()> = Mutex::new(());
     let Some(go) = fetched("go")? else { return Ok(None) };
     let cache = cache()?;
-    let _one_at_a_time = BUILDING.lock().map_err(|_| anyhow!("the other program's build panicked"))?;
+    // The programs use the same modules, so each build waits for the results of the others.
+    let lock = std::fs::File::open(cache.join("clients"))?;
+    lock.lock().context("cannot lock the folder of the clients")?;
     let binary = cache.join("clients").join(format!("program-{name}"));
     let built = Command::new(go)
         .args(["build", "-mod=readonly", "-o"])

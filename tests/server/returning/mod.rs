@@ -2,34 +2,36 @@
 
 use anyhow::Result;
 
-use crate::histories::play;
+fn play(histories: &str) -> Result<()> {
+    tests::python::run("tests/server/returning/run", &[histories])
+}
 
 #[test]
 fn a_custom_object_comes_back_in_a_version_that_is_stored_now() -> Result<()> {
-    play("returning", &["versions"])
+    play("versions")
 }
 
 #[test]
 fn finished_work_is_not_repeated_without_a_warning() -> Result<()> {
-    play("returning", &["runs"])
+    play("runs")
 }
 
 #[test]
 fn a_revoked_token_stays_revoked() -> Result<()> {
-    play("returning", &["tokens"])
+    play("tokens")
 }
 
 #[test]
 fn the_events_of_an_outage_stay() -> Result<()> {
-    play("returning", &["events"])
+    play("events")
 }
 
 #[test]
 fn a_broken_workload_runs_again_or_the_report_names_the_next_step() -> Result<()> {
-    play("returning", &["workloads"])
+    play("workloads")
 }
 
 #[test]
 fn what_the_present_objects_do_to_a_returning_one_is_announced() -> Result<()> {
-    play("returning", &["leftovers"])
+    play("leftovers")
 }
