@@ -12,8 +12,8 @@ case "${1:-help}" in
         cat <<'USAGE'
 usage: ./x up            install missing packages, build, and start a one-node cluster with an example application
        ./x down          delete this cluster
-       ./x test [STAGE]  run all tests, or the given stages (see .ci/test)
-       ./x test full     run also what takes too long for every change
+       ./x test          run the tests that need no root; `./x test --list` shows the stages and the other tiers
+       ./x test changed  run the tests that your changes can affect
        ./x bench         measure the cost of each operation
        ./x package       build the packages for users: .deb, .rpm, an archive and a container image
        ./x lint [--fix]  check formatting, lints, dependencies and repository rules

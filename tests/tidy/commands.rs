@@ -1,5 +1,5 @@
-//! Commands and flags that the documentation names exist: those of `kontiki` in its help, those of `./x` and `.ci/test` in
-//! the scripts.
+//! Commands and flags that the documentation names exist: those of `kontiki` in its help, those of `./x` in that script,
+//! and the stages of the tests in their table.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -51,31 +51,24 @@ fn documents_name_commands_and_flags_of_kontiki_that_exist() {
 #[test]
 fn documents_name_verbs_and_stages_that_exist() {
     let verbs = cases(&read(&root().join("x")), "\"${1:-help}\"");
-    let script = read(&root().join(".ci/test"));
-    let stages = [cases(&script, "$name"), cases(&script, "$1"), vec!["full".to_owned()]].concat();
+    // The names of earlier releases work too, but the documents use the present ones.
+    let (table, name) =
+        (read(&root().join("tests/runner/stages.py")), expression(r"(?:Stage|Part)\(\s*'([\w-]+)'"));
+    let names = name.captures_iter(&table).map(|found| found.extract::<1>().1[0]);
+    let stages = Vec::from_iter(names.chain(["system", "full", "changed"]).map(str::to_owned));
     assert!(verbs.contains(&"lint".to_owned()), "{verbs:?}");
     assert!(stages.contains(&"lint".to_owned()), "{stages:?}");
     let verb = expression(r"\./x ([a-z]\S*)");
-    let stage = expression(r"(?:\./x |\.ci/)test ([a-z]\S*)");
+    let stage = expression(r"(?:\./x |\.ci/)test (?:full )?([a-z][a-z0-9-]*)(?:$|[^\w:-])");
     check(&|_, line| {
         let spans = line.code();
         [missing_words(&spans, &verb, &verbs), missing_words(&spans, &stage, &stages)].concat()
     });
 }
 
-/// The stages select the modules of these programs by name, so a new module would silently never run.
 #[test]
-fn a_stage_runs_each_module_of_the_test_programs() {
-    let (script, module) = (read(&root().join(".ci/test")), expression(r"(?m)^mod (\w+);"));
-    for program in ["server", "nodes", "upstream"] {
-        let main = read(&root().join("tests").join(program).join("main.rs"));
-        let names: Vec<&str> = module.captures_iter(&main).map(|found| found.extract::<1>().1[0]).collect();
-        assert!(!names.is_empty(), "tests/{program}/main.rs names no module");
-        for name in names {
-            let selection = expression(&format!(r"\b{program} (\w+:: )*{name}::[ ;]"));
-            assert!(selection.is_match(&script), "no stage of .ci/test runs `{program} {name}::`");
-        }
-    }
+fn the_runner_of_the_stages_passes_its_tests() -> anyhow::Result<()> {
+    tests::python::unit_tests("tests/runner")
 }
 
 #[test]

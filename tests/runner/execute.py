@@ -1,0 +1,125 @@
+"""Builds and runs what was chosen. A failure stops nothing else."""
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from model import Choice, Part, Pattern, Tier, any_of
+from report import Result, read_junit, say
+from stages import OWNERS
+
+TARGET = Path(os.environ.get('CARGO_TARGET_DIR', 'target'))
+CORES = len(os.sched_getaffinity(0))
+# Most tests wait for more time than they compute. The upper bounds are for memory: a test with nodes takes up to 1 GiB.
+TESTS_AT_ONCE = {Tier.FIRST: min(4 * CORES, 24), Tier.SYSTEM: min(2 * CORES + 2, 10)}
+# The exit code of cargo-nextest for a run with failed tests.
+TESTS_FAILED = 100
+EVERY_TEST = ('--lib', '--bins', '--test', '*')
+
+
+def build(targets: Sequence[str]) -> None:
+    """Always selects the whole workspace: the selection determines the features of hundreds of crates."""
+    subprocess.run(['cargo', 'build', '--workspace', '--bins'], check=True)
+    if targets:
+        built = subprocess.run(['cargo', 'nextest', 'run', '--workspace', '--no-run', '--cargo-quiet', *targets])
+        built.check_returncode()
+
+
+def targets_of(choices: Sequence[Choice]) -> Sequence[str]:
+    """The test programs to build, so that an edit does not link all the others."""
+    programs = sorted({pattern.program for choice in choices for pattern in choice.stage.tests})
+    if any('::' not in program or '/' in program for program in programs):
+        return EVERY_TEST
+    return [word for program in programs for word in ('--test', program.split('::')[1])]
+
+
+def run_short(choices: Sequence[Choice], logs: Path) -> list[Result]:
+    commands = Commands(logs)
+    with ThreadPoolExecutor(min(CORES, 4)) as pool:
+        waiting = [(one.stage.name, part) for one in choices for part in one.commands()]
+        running = [pool.submit(commands.run_in_background, *row) for row in waiting]
+        try:
+            tests = [result for tier in Tier for result in run_tests(tier, choices)]
+            return tests + [future.result() for future in running]
+        finally:
+            commands.stop()
+
+
+def run_tests(tier: Tier, choices: Sequence[Choice]) -> list[Result]:
+    own = [choice for choice in choices if choice.stage.tier is tier and choice.stage.tests]
+    if not own:
+        return []
+    filterset = any_of(f'({OWNERS.filterset(one.stage.name)} & {one.only or "all()"})' for one in own)
+    # cargo-nextest writes its report into the workspace, wherever the target directory is.
+    junit = Path('target/nextest', tier.value, 'junit.xml')
+    junit.unlink(missing_ok=True)
+    threads = os.environ.get('NEXTEST_TEST_THREADS', str(TESTS_AT_ONCE[tier]))
+    command = ['cargo', 'nextest', 'run', '--workspace', '--cargo-quiet', '--profile', tier.value, '--no-tests=pass']
+    ended = subprocess.run([*command, '--test-threads', threads, '--filterset', filterset, *targets_of(own)])
+    tests = read_junit(junit.read_text()) if junit.exists() else []
+    results = [result for _, result in tests]
+    if ended.returncode != TESTS_FAILED or all(result.message is None for result in results):
+        ended.check_returncode()
+    return results + unused_patterns(own, [test for test, _ in tests])
+
+
+def unused_patterns(choices: Sequence[Choice], tests: Sequence[Pattern]) -> list[Result]:
+    """A test that was renamed moves to another stage, perhaps of the wrong tier, unless its pattern is renamed too."""
+    results = []
+    for stage in (choice.stage for choice in choices if not choice.only):
+        unused = [pattern for pattern in stage.tests if not any(pattern.covers(test) for test in tests)]
+        if unused:
+            results.append(Result(stage.name, 'tests/runner/stages.py', 0, stage.name, f'no test matches {unused}'))
+    return results
+
+
+class Commands:
+    """Runs parts at the lowest priority, so that they take only the processor time that the tests leave."""
+
+    def __init__(self, logs: Path) -> None:
+        self.logs = logs
+        self.lock = threading.Lock()
+        self.running: list[subprocess.Popen] = []
+        self.is_stopped = False
+
+    def run_in_background(self, stage: str, part: Part) -> Result:
+        began, log = time.monotonic(), self.logs / f'{part.name}.log'
+        with self.lock, log.open('wb') as file:
+            if self.is_stopped:
+                return Result(stage, part.name, 0, part.name, 'not run')
+            # A new group lets `stop` reach all its processes. A new session would get its own share of the CPU.
+            command = ['nice', '-n', '19', 'sh', '.ci/parts', part.name]
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, preexec_fn=os.setpgrp
+            )
+            self.running.append(process)
+        return result_of(stage, part, process.wait(), log, began)
+
+    def stop(self) -> None:
+        with self.lock:
+            self.is_stopped = True
+            for process in self.running:
+                if process.poll() is None:
+                    os.killpg(process.pid, signal.SIGINT)
+
+
+def run_part(part: Part, logs: Path) -> Result:
+    """Runs a part alone, and shows its output."""
+    say(f'== {part.name}: {part.shows}')
+    began, log = time.monotonic(), logs / f'{part.name}.log'
+    process = subprocess.Popen(['sh', '.ci/parts', part.name], stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    subprocess.run(['tee', log], stdin=process.stdout, stdout=sys.stderr, check=True)
+    return result_of(part.name, part, process.wait(), log, began)
+
+
+def result_of(row: str, part: Part, code: int, log: Path, began: float) -> Result:
+    seconds = time.monotonic() - began
+    say(f'== {part.name}: {"FAILED" if code else "passed"} after {seconds:.0f} s')
+    message = f'{log.read_text(errors="replace").rstrip()}\nexit code {code}; the log is {log}' if code else None
+    return Result(row, part.name, seconds, part.name, message)
