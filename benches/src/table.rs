@@ -6,8 +6,7 @@ use std::io::Write as _;
 use crate::load::{Outcome, percentile};
 use crate::reference;
 
-/// A row whose result exceeds the target by more than this factor is listed at the end. docs/reference/performance.md explains
-/// such results.
+/// A row whose result exceeds the target by more than this factor is listed at the end.
 const MISS_FACTOR: f64 = 3.0;
 
 /// Prints rows, or keeps them for comparison with those of another table.

@@ -75,26 +75,18 @@ fn links_lead_to_headings_that_exist() {
     assert!(wrong.is_empty(), "these links lead nowhere:\n{}", wrong.join("\n"));
 }
 
-/// README.md links to each page or to its folder, or the README.md of that folder links to the page.
+/// The index links to each page or to its folder.
 #[test]
 fn every_page_is_listed() {
-    let targets = |index: PathBuf| -> Vec<PathBuf> {
-        if index.exists() {
-            links(&index).into_iter().map(|(target, _)| target).collect()
-        } else {
-            Vec::new()
-        }
-    };
-    let listed = targets(root().join("README.md"));
+    let index = root().join("docs/README.md");
+    let listed = Vec::from_iter(links(&index).into_iter().map(|(target, _)| target));
     let mut missing = pages();
     missing.retain(|page| {
         let page = root().join(page);
         let folder = page.parent().expect("a file in a folder");
-        page != root().join("README.md")
-            && !listed.iter().any(|target| *target == page || target == folder)
-            && !targets(folder.join("README.md")).contains(&page)
+        !page.ends_with("README.md") && !listed.iter().any(|target| *target == page || target == folder)
     });
-    assert!(missing.is_empty(), "add these pages to the table in README.md: {missing:?}");
+    assert!(missing.is_empty(), "add these pages to docs/README.md: {missing:?}");
 }
 
 #[test]

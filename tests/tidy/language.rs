@@ -11,7 +11,7 @@ const AVOIDED: [(&str, &str); 6] = [
     (r"(?i)\bcannot be (listened on|asked|spoken to)\b", "name the operation that failed"),
     (r"(?i)\brooms? of the (same )?house\b", "component"),
     (r"^\s*///\s*(Whose|Which|What|Who|Where|When|Why|How)\.?$", "say what it is, or remove the comment"),
-    (r"\bTODO\b|\bFIXME\b|\bXXX\b", "do it, or list it in docs/STATUS.md"),
+    (r"\bTODO\b|\bFIXME\b|\bXXX\b", "do it, or name the limit on the feature's page"),
 ];
 
 /// Files that contain these words because they are about them, or because recorded responses contain their objects.
