@@ -85,33 +85,26 @@ fn add_back_foreign(schema: &Schema, merged: &Tree, pruned: &Tree, last: &Set) -
     without(schema, merged, gone.intersection(last).level(), None)
 }
 
-/// Removes the paths of a set from a value. Returns `null` if nothing remains. A container whose members only lost some
-/// of their content remains, even if it is empty.
+/// Removes the paths of a set from a value. A map or a list of which nothing remains becomes `null`.
+///
+/// Upstream 1.36.1 leaves it empty instead, which a schema with required fields refuses. Upstream 1.36.3 has reverted that.
 fn without(schema: &Schema, tree: &Tree, paths: Level<'_>, atomic: Option<bool>) -> Tree {
-    let mut touched = false;
     match (shape::form(schema, tree, atomic), tree) {
         (Form::Map, Tree::Object(object)) => {
             let mut kept = Vec::with_capacity(object.len());
             for (key, value) in object.members() {
                 let (child, atomic) = shape::member(schema, key);
-                kept.extend(
-                    rest(child, value, paths.field(key), atomic, &mut touched)
-                        .map(|rest| (key.clone(), rest)),
-                );
+                kept.extend(rest(child, value, paths.field(key), atomic).map(|rest| (key.clone(), rest)));
             }
-            if kept.is_empty() && !touched {
-                Tree::Null
-            } else {
-                Tree::Object(Object::from_sorted(kept.into_iter(), 0))
-            }
+            if kept.is_empty() { Tree::Null } else { Tree::Object(Object::from_sorted(kept.into_iter(), 0)) }
         }
         (Form::List(list), Tree::Array(items)) => {
             let rest = |item| match element::item(list, item) {
-                Some(element) => rest(&list.item, item, paths.get(&element), None, &mut touched),
+                Some(element) => rest(&list.item, item, paths.get(&element), None),
                 None => Some(item.clone()),
             };
             let kept: Vec<Tree> = items.iter().filter_map(rest).collect();
-            if kept.is_empty() && !touched { Tree::Null } else { Tree::Array(kept) }
+            if kept.is_empty() { Tree::Null } else { Tree::Array(kept) }
         }
         (_, Tree::Object(_) | Tree::Array(_)) => Tree::Null,
         (_, scalar) => scalar.clone(),
@@ -119,23 +112,9 @@ fn without(schema: &Schema, tree: &Tree, paths: Level<'_>, atomic: Option<bool>)
 }
 
 /// Returns the rest of a member of a map or an item of a list, or `None` if it is removed itself.
-fn rest(
-    schema: &Schema,
-    value: &Tree,
-    paths: Entry<'_>,
-    atomic: Option<bool>,
-    touched: &mut bool,
-) -> Option<Tree> {
+fn rest(schema: &Schema, value: &Tree, paths: Entry<'_>, atomic: Option<bool>) -> Option<Tree> {
     if paths.is_member() {
         return None;
     }
-    if paths.below.is_empty() {
-        return Some(value.clone());
-    }
-    *touched = true;
-    Some(match (without(schema, value, paths.below, atomic), value) {
-        (Tree::Null, Tree::Object(_)) => Tree::Object(Object::new()),
-        (Tree::Null, Tree::Array(_)) => Tree::Array(Vec::new()),
-        (rest, _) => rest,
-    })
+    Some(if paths.below.is_empty() { value.clone() } else { without(schema, value, paths.below, atomic) })
 }

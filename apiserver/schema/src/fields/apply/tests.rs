@@ -305,6 +305,16 @@ fn a_struct_is_removed_with_its_last_owner() {
     assert_eq!(story.at("/spec/template/spec/containers/0/livenessProbe"), Tree::Null);
 }
 
+/// Upstream 1.36.1 leaves the struct empty instead.
+#[test]
+fn a_struct_that_loses_its_last_field_is_removed() {
+    let spec = |affinity: Tree| json!({"spec": {"containers": [{"name": "a"}], "affinity": affinity}});
+    let mut story = Story::new("", "Pod");
+    story.apply("m1", spec(json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {}}})));
+    story.apply("m1", spec(json!({})));
+    assert_eq!(story.at("/spec/affinity"), Tree::Null);
+}
+
 #[test]
 fn managers_and_other_kinds_in_a_configuration_are_refused() {
     let mut story = Story::new("", "ConfigMap");
