@@ -15,6 +15,8 @@ use crate::list_kind::ListKind;
 use crate::node::{List, Schema, Shape};
 use crate::{Object, Tree};
 
+static NOTHING: Object = Object::new();
+
 /// The differences between two trees. Each path is in at most one of the sets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Comparison {
@@ -68,11 +70,28 @@ fn differ(
         return differ(set, object, old, new, None, reset);
     }
     match contents(schema, old, new, atomic) {
-        Contents::Leaf => return of_leaf(old, new),
+        Contents::Leaf => {
+            if matches!(schema.shape, Shape::Any) {
+                replaced_keys(set, schema, old, new, reset);
+            }
+            return of_leaf(old, new);
+        }
         Contents::Objects(old, new) => objects(set, schema, old, new, reset),
         Contents::Lists(list, old, new) => lists(set, list, old, new, reset),
     }
     of_leaf(old, new) & !MODIFIED
+}
+
+/// Adds the keys of a map without a schema that replaces a value of another type, or that such a value replaces.
+fn replaced_keys(
+    set: &mut Builder,
+    schema: &Schema,
+    old: Option<&Tree>,
+    new: Option<&Tree>,
+    reset: Level<'_>,
+) {
+    let [old, new] = [old, new].map(|tree| tree.and_then(Tree::as_object).unwrap_or(&NOTHING));
+    objects(set, schema, old, new, reset);
 }
 
 fn of_leaf(old: Option<&Tree>, new: Option<&Tree>) -> Marks {
@@ -96,7 +115,6 @@ fn contents<'a>(
     new: Option<&'a Tree>,
     atomic: Option<bool>,
 ) -> Contents<'a> {
-    static NOTHING: Object = Object::new();
     let shown = match new {
         None | Some(Tree::Null) => old.or(new),
         some => some,
@@ -225,6 +243,16 @@ mod tests {
         check(map, json!({}), json!({"data": {"a": "1"}}), "+.data +.data.a");
         check(map, json!({"data": {"a": "1"}}), json!({}), "-.data -.data.a");
         check(map, json!({"data": {"a": ""}}), json!({"data": {}}), "-.data.a");
+    }
+
+    #[test]
+    fn a_map_without_a_schema_takes_its_keys_along_when_the_type_changes() {
+        let [map, scalar] = [json!({"a": {"b": 1}}), json!({"a": 1})];
+        let [own, below] = [Set::of_fields(&[&["a"]]), Set::of_fields(&[&["a", "b"]])];
+        let lost = Comparison { modified: own.clone(), removed: below.clone(), added: Set::default() };
+        assert_eq!(compare(&shape::ANY, &map, &scalar), lost);
+        let gained = Comparison { modified: own, removed: Set::default(), added: below };
+        assert_eq!(compare(&shape::ANY, &scalar, &map), gained);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 use super::element;
 use super::set::{Builder, Level, MEMBER, Set};
+use super::shape::ANY;
 use crate::list_kind::ListKind;
 use crate::node::{List, Schema, Shape};
 use crate::{Object, Tree};
@@ -29,13 +30,18 @@ fn below(set: &mut Builder, schema: &Schema, tree: &Tree, atomic: Option<bool>, 
                 if reset.is_member() {
                     continue;
                 }
-                let is_own = inner.field(key).is_none_or(|field| {
-                    let child = &*field.child;
-                    is_leaf(child, value, field.atomic) || {
-                        below(set, child, value, field.atomic, reset.below);
+                let is_own = match inner.field(key) {
+                    Some(field) if is_leaf(&field.child, value, field.atomic) => true,
+                    Some(field) => {
+                        below(set, &field.child, value, field.atomic, reset.below);
                         value.is_null() || value.as_object().is_some_and(Object::is_empty)
                     }
-                });
+                    // An undeclared field is like a key of a map without a schema.
+                    None => {
+                        below(set, &ANY, value, None, reset.below);
+                        true
+                    }
+                };
                 set.close_field(first, if is_own { MEMBER } else { 0 }, key);
             }
         }
@@ -98,6 +104,17 @@ mod tests {
     fn check(kind: (&str, &str), tree: Tree, expected: Tree) {
         let schema = crate::kind(kind.0, "v1", kind.1).expect("a built-in kind");
         assert_eq!(of(schema, &tree).to_tree(), expected, "{tree}");
+    }
+
+    #[test]
+    fn an_undeclared_field_has_paths_below_it() {
+        let root = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        let schema = Schema::from_structural(String::new(), crate::structural::Structural::read(&root));
+        let paths = of(&schema, &json!({"values": {"image": {"tag": "1"}, "list": [1]}}));
+        assert_eq!(
+            paths.to_tree(),
+            json!({"f:values": {".": {}, "f:image": {".": {}, "f:tag": {}}, "f:list": {}}})
+        );
     }
 
     #[test]

@@ -4,6 +4,9 @@ use crate::Tree;
 use crate::list_kind::ListKind;
 use crate::node::{List, Schema, Shape};
 
+/// The schema of a field that its struct does not declare.
+pub(super) static ANY: Schema = Schema::any();
+
 /// How the ownership of a value is tracked. Embedded objects are owned as a whole, because their schema is unknown.
 pub(super) enum Form<'a> {
     /// The value has one set of owners.
@@ -28,7 +31,6 @@ pub(super) fn form<'a>(schema: &'a Schema, tree: &Tree, atomic: Option<bool>) ->
 
 /// Returns the schema for a key of a map or a field of a struct, and the field's `atomic` setting.
 pub(super) fn member<'a>(schema: &'a Schema, key: &str) -> (&'a Schema, Option<bool>) {
-    static ANY: Schema = Schema::any();
     match &schema.shape {
         Shape::Struct(inner) => inner.field(key).map_or((&ANY, None), |field| (&*field.child, field.atomic)),
         Shape::Map(map) => (&map.value, None),
