@@ -87,8 +87,8 @@ fn value(schema: &Schema, tree: &Tree, path: &Place<'_>, findings: &mut Findings
             Shape::IntOrString | Shape::Quantity | Shape::Time | Shape::MicroTime,
             Tree::Number(_) | Tree::String(_) | Tree::Bool(_),
         ) => return,
-        (Shape::Either { object, .. }, Tree::Object(_)) => return value(object, tree, path, findings),
-        (Shape::Either { other, .. }, _) => return value(other, tree, path, findings),
+        // Upstream publishes no type for these parts of a CRD, such as `items`. Their unknown fields are dropped later.
+        (Shape::Either { .. }, _) => return,
         (Shape::Struct(_) | Shape::Map(_), Tree::Object(_)) => return members(schema, tree, path, findings),
         (Shape::List(list), Tree::Array(items)) => return list_items(list, items, path, findings),
         (Shape::String | Shape::Bytes, _) => {

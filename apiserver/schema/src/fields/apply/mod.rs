@@ -25,11 +25,13 @@ use std::collections::BTreeMap;
 
 use super::compare::{changes, reset_in_other_version};
 use super::extract;
-use super::managers::{never_owned, put_managers_if_any, take_managers};
+use super::managers::{name_or_unknown, never_owned, put_managers_if_any, take_managers};
 use super::record::{self, Head, Operation, Record};
 use super::set::{GAINED, MEMBER, Set};
+use crate::decode::TypeError;
 use crate::node::Schema;
-use crate::{Object, Tree, decode};
+use crate::patch::restore_error;
+use crate::{Object, Tree, decode, double};
 pub use conflict::{Conflict, Conflicts};
 pub use overlay::overlay;
 
@@ -114,12 +116,7 @@ pub fn apply(
     let mut object = match merged {
         Some(mut object) => {
             let known = if apply.is_conformed { &bare } else { &Tree::Null };
-            decode::conform_changes(schema, &mut object, known).map_err(|why| {
-                let called = attempt.called();
-                ApplyError::Malformed(format!(
-                    "failed to convert new typed object ({called}) to object: {why}"
-                ))
-            })?;
+            decode::conform_changes(schema, &mut object, known).map_err(|why| attempt.unconverted(why))?;
             object
         }
         None => bare,
@@ -295,6 +292,21 @@ impl<'a> Attempt<'a, '_> {
     fn head(&self, name: &'a str, operation: Operation) -> Head<'a> {
         let Apply { subresource, time, .. } = *self.apply;
         Head { name, operation, api_version: self.api_version, subresource, time: Some(time) }
+    }
+
+    /// Returns the error for a result that does not have the form of its kind.
+    fn unconverted(&self, why: TypeError) -> ApplyError {
+        let called = self.called();
+        let Apply { group, version, kind, .. } = self.apply;
+        ApplyError::Malformed(if self.schema.custom.is_some() {
+            format!("failed to convert new typed object ({called}) to object: {why}")
+        } else {
+            format!(
+                "failed to convert new object ({called}) to proper version: \
+                 unable to convert unstructured object to {group}/{version}, Kind={kind}: {}",
+                restore_error(why)
+            )
+        })
     }
 
     /// Returns the name of the configuration in error messages: `ns/name; apps/v1, Kind=Deployment`.

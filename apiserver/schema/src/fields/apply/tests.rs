@@ -291,6 +291,17 @@ fn nulls_are_values() {
 }
 
 #[test]
+fn the_items_of_a_definition_may_have_unknown_fields() {
+    let spec =
+        |items: Tree| json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": {"items": items}}}]}});
+    let mut story = Story::new("apiextensions.k8s.io", "CustomResourceDefinition");
+    story.apply("m1", spec(json!({"type": "string", "readOnly": true})));
+    assert_eq!(story.at("/spec/versions/0/schema/openAPIV3Schema/items"), json!({"type": "string"}));
+    let refused = story.refused("m1", spec(json!({"type": true})));
+    assert!(refused.contains("to proper version: unable to convert unstructured object to"), "{refused}");
+}
+
+#[test]
 fn a_struct_is_removed_with_its_last_owner() {
     let spec = |spec: Tree| json!({"spec": {"template": {"spec": spec}}});
     let mut story = Story::new("apps", "Deployment");
