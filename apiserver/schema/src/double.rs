@@ -15,3 +15,15 @@ pub(crate) fn tree(double: f64) -> Tree {
     }
     Number::from_f64(double).map_or(Tree::Null, Tree::Number)
 }
+
+/// Returns a tree with its doubles as Go prints them, so that `2.0` is the number 2.
+pub(crate) fn normal(value: &Tree) -> Tree {
+    match value {
+        Tree::Object(object) => {
+            Tree::Object(values::object(object.iter().map(|(key, value)| (key.clone(), normal(value)))))
+        }
+        Tree::Array(items) => Tree::Array(items.iter().map(normal).collect()),
+        Tree::Number(number) if number.is_f64() => number.as_f64().map_or_else(|| value.clone(), tree),
+        other => other.clone(),
+    }
+}

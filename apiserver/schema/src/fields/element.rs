@@ -7,12 +7,12 @@ use std::cmp::Ordering;
 
 use crate::list_kind::ListKind;
 use crate::node::{Field, List, Shape};
-use crate::{Object, Tree, decode};
+use crate::{Object, Tree, decode, double};
 
 /// Room for the element of a usual item.
 const ITEM_BYTES: usize = 48;
 
-/// A key in `fieldsV1` that is not a path element.
+/// A key in `fieldsV1` that is not a path element, or whose value is not an object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not a path element: {0:?}")]
 pub struct FieldsError(pub String);
@@ -233,7 +233,7 @@ pub(super) fn canonical(text: &str) -> Result<Option<Cow<'_, str>>, FieldsError>
     }
     let refused = || FieldsError(text.to_owned());
     let (kind, rest) = text.split_once(':').filter(|(kind, _)| kind.len() == 1).ok_or_else(refused)?;
-    let read = || decode::json(rest.as_bytes()).map(|(tree, _)| tree).map_err(|_| refused());
+    let read = || decode::json(rest.as_bytes()).map(|(tree, _)| double::normal(&tree)).map_err(|_| refused());
     Ok(match kind {
         "i" => Some(format!("i:{}", rest.parse::<i64>().map_err(|_| refused())?).into()),
         "v" => Some(format!("v:{}", json(&read()?)).into()),

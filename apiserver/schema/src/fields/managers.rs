@@ -71,17 +71,17 @@ pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, writ
         Some(old) => changes(schema, old, new, write.reset.level()),
         None => changes(schema, &decode::zero(schema), new, write.reset.level()),
     };
-    // Only the schemas of custom resources change under their objects.
-    if schema.custom.is_some() {
+    // Only the schemas of custom resources change under their objects, but a client may send entries for any schema.
+    if schema.custom.is_some() || !untouched {
         reconcile(&mut records, schema, write);
-    } else if untouched && changes.is_empty() {
+    } else if changes.is_empty() {
         if let Some(live) = live {
             put_managers(new, live.clone());
         }
         return;
     }
     let writer = Head {
-        name: if write.manager.is_empty() { "unknown" } else { write.manager },
+        name: name_or_unknown(write.manager),
         operation: Operation::Update,
         api_version: write.api_version,
         subresource: write.subresource,
@@ -94,6 +94,10 @@ pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, writ
     }
     cap(&mut records);
     put_managers_if_any(new, record::encode(records));
+}
+
+pub(super) fn name_or_unknown(name: &str) -> &str {
+    if name.is_empty() { "unknown" } else { name }
 }
 
 pub(super) fn take_managers(object: &mut Tree) -> Option<Tree> {
@@ -213,7 +217,10 @@ fn cap(records: &mut Vec<Record<'_>>) {
     if count <= UPDATE_MANAGERS_MAX {
         return;
     }
-    record::sort(records);
+    records.sort_by_cached_key(|record| {
+        let head = record.head();
+        (head.operation, head.time, head.identifier())
+    });
     let updates = records.len() - count..records.len();
     // By version: the place of the entry for merged managers, and that of the oldest manager.
     let (mut buckets, mut oldest) = (BTreeMap::new(), BTreeMap::new());

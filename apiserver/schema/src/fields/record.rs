@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use json_tree::Key;
 use smallvec::SmallVec;
 
-use super::element::FieldsError;
+use super::element::{self, FieldsError};
 use super::set::Set;
 use crate::node::Schema;
 use crate::{Object, Tree};
@@ -72,11 +72,7 @@ pub fn decode_managers(tree: &Tree) -> Result<Vec<Manager>, String> {
 pub fn encode_managers(mut managers: Vec<Manager>) -> Tree {
     let records = managers.iter_mut().map(|manager| {
         let fields = std::mem::take(&mut manager.fields);
-        let Manager { name, operation, api_version, subresource, time, .. } = manager;
-        Record::new(
-            Head { name, operation: *operation, api_version, subresource, time: time.as_deref() },
-            fields,
-        )
+        Record::new(Manager::head(manager), fields)
     });
     encode(records.collect())
 }
@@ -137,10 +133,17 @@ pub(super) fn encode(mut records: Vec<Record<'_>>) -> Tree {
 }
 
 /// Sorts entries by their operation, and then from the oldest to the newest.
-pub(super) fn sort(records: &mut [Record<'_>]) {
+fn sort(records: &mut [Record<'_>]) {
     records.sort_by_key(|Record { head, .. }| {
         (head.operation, head.time, head.name, head.api_version, head.subresource)
     });
+}
+
+impl Manager {
+    pub(super) fn head(&self) -> Head<'_> {
+        let Self { name, operation, api_version, subresource, time, .. } = self;
+        Head { name, operation: *operation, api_version, subresource, time: time.as_deref() }
+    }
 }
 
 impl<'a> Head<'a> {
@@ -153,6 +156,22 @@ impl<'a> Head<'a> {
     fn identity(&self) -> (Operation, &'a str, &'a str, &'a str) {
         let version = if self.operation == Operation::Apply { "" } else { self.api_version };
         (self.operation, self.name, self.subresource, version)
+    }
+
+    /// Returns upstream's text for the manager, by which it orders conflicts and the managers that it merges.
+    pub(super) fn identifier(&self) -> String {
+        let (operation, name, subresource, version) = self.identity();
+        let operation = if operation == Operation::Apply { "Apply" } else { "Update" };
+        let members = [
+            ("manager", name),
+            ("operation", operation),
+            ("apiVersion", version),
+            ("subresource", subresource),
+        ];
+        let members = members.into_iter().filter(|(_, text)| !text.is_empty());
+        let members: Vec<String> =
+            members.map(|(key, text)| format!("\"{key}\":{}", element::json(&text.into()))).collect();
+        format!("{{{}}}", members.join(","))
     }
 
     pub(super) fn with(self, fields: Set) -> Manager {

@@ -44,9 +44,10 @@ pub(super) fn below<'a>(schema: &'a Schema, element: &str) -> Option<(&'a Schema
     let schema = resolved(schema);
     match (&schema.shape, element.strip_prefix("f:")) {
         (Shape::Struct(inner), Some(key)) => inner.field(key).map(|field| (&*field.child, field.atomic)),
-        (Shape::Map(map), Some(_)) => Some((&map.value, None)),
         (Shape::Any, Some(_)) => Some((schema, None)),
-        (Shape::List(list), None) => Some((&list.item, None)),
+        // As in upstream, the type of the element does not matter.
+        (Shape::Map(map), _) => Some((&map.value, None)),
+        (Shape::List(list), _) => Some((&list.item, None)),
         _ => None,
     }
 }

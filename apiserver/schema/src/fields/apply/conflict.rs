@@ -33,7 +33,7 @@ impl Conflicts {
     /// The conflicts for the owned fields of some managers, if there are any.
     pub(super) fn of(mut owned: Vec<Manager>) -> Option<Self> {
         owned.retain(|manager| !manager.fields.is_empty());
-        owned.sort_by(|a, b| identity(a).cmp(&identity(b)));
+        owned.sort_by_cached_key(|manager| manager.head().identifier());
         (!owned.is_empty()).then_some(Self(owned))
     }
 
@@ -52,10 +52,6 @@ impl Conflicts {
         }
         listed
     }
-}
-
-fn identity(manager: &Manager) -> (&str, Operation, &str, &str) {
-    (&manager.name, manager.operation, &manager.api_version, &manager.subresource)
 }
 
 fn called(manager: &Manager) -> String {

@@ -45,7 +45,7 @@ pub type Convert<'a, 's> = &'a dyn Fn(&Tree, &str, &str) -> Option<(&'s Schema, 
 /// An apply request.
 #[derive(Clone, Copy)]
 pub struct Apply<'a, 's> {
-    /// The name of the manager.
+    /// The name of the manager. An empty name is replaced by `unknown`.
     pub manager: &'a str,
     /// Whether to take over fields from other managers instead of returning a conflict.
     pub force: bool,
@@ -98,7 +98,7 @@ pub fn apply(
     apply: &Apply<'_, '_>,
 ) -> Result<Applied, ApplyError> {
     check_kind(config, apply)?;
-    let config = if has_doubles(config) { Cow::Owned(normal(config)) } else { Cow::Borrowed(config) };
+    let config = if has_doubles(config) { Cow::Owned(double::normal(config)) } else { Cow::Borrowed(config) };
     let mut bare = live.clone();
     let stored = take_managers(&mut bare).unwrap_or_default();
     let Apply { group, version, .. } = *apply;
@@ -154,24 +154,6 @@ fn has_doubles(tree: &Tree) -> bool {
     }
 }
 
-/// Converts a configuration to its typed form, in which `2.0` is the number 2.
-fn normal(tree: &Tree) -> Tree {
-    match tree {
-        Tree::Object(object) => {
-            Tree::Object(values::object(object.iter().map(|(key, value)| (key.clone(), normal(value)))))
-        }
-        Tree::Array(items) => Tree::Array(items.iter().map(normal).collect()),
-        Tree::Number(number) => match number.as_f64() {
-            #[expect(clippy::cast_possible_truncation, reason = "whole and small enough for an i64")]
-            Some(float) if number.is_f64() && float.fract() == 0.0 && float.abs() < 9e15 => {
-                Tree::from(float as i64)
-            }
-            _ => tree.clone(),
-        },
-        other => other.clone(),
-    }
-}
-
 struct Attempt<'a, 's> {
     schema: &'a Schema,
     /// The live object without its managers.
@@ -199,7 +181,7 @@ impl<'a> Attempt<'a, '_> {
             managers.extend(self.before_first());
         }
         self.reconcile(&mut managers);
-        let head = self.head(self.apply.manager, Operation::Apply);
+        let head = self.head(name_or_unknown(self.apply.manager), Operation::Apply);
         let last = managers.iter().position(|manager| manager.head().is_same(&head));
         let mut last = last.map(|at| managers.remove(at));
         let applied = extract::outside(self.schema, self.config, self.apply.reset);

@@ -175,6 +175,16 @@ fn conflicts_with_plain_writes_name_their_version() {
 }
 
 #[test]
+fn conflicts_have_the_order_of_upstream() {
+    let data = |value: &str| json!({"data": {"a": value}});
+    let mut story = Story::new("", "ConfigMap");
+    story.apply("m", data("1")).apply("m n", data("1")).apply("", data("1"));
+    let conflicts = ["m n", "m", "unknown"].map(|name| format!("conflicts with {name:?}:\n- .data.a"));
+    let expected = format!("Apply failed with 3 conflicts: {}", conflicts.join("\n"));
+    assert_eq!(story.refused("other", data("2")), expected);
+}
+
+#[test]
 fn existing_fields_get_an_owner_with_the_first_apply() {
     let mut story = Story::new("", "ConfigMap");
     story.write("creator", |new| new["data"] = json!({"a": "1", "b": "2"}));
@@ -283,14 +293,6 @@ fn sets_keep_the_items_of_other_managers() {
 }
 
 #[test]
-fn nulls_are_values() {
-    let mut story = Story::new("", "ConfigMap");
-    story.apply("m1", json!({"metadata": {"labels": null}, "data": {"a": null}}));
-    assert_eq!(story.at("/data"), json!({"a": ""}));
-    assert_eq!(story.owners(), ["m1 Apply: .data.a .metadata.labels"]);
-}
-
-#[test]
 fn the_items_of_a_definition_may_have_unknown_fields() {
     let spec =
         |items: Tree| json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": {"items": items}}}]}});
@@ -299,6 +301,14 @@ fn the_items_of_a_definition_may_have_unknown_fields() {
     assert_eq!(story.at("/spec/versions/0/schema/openAPIV3Schema/items"), json!({"type": "string"}));
     let refused = story.refused("m1", spec(json!({"type": true})));
     assert!(refused.contains("to proper version: unable to convert unstructured object to"), "{refused}");
+}
+
+#[test]
+fn nulls_are_values() {
+    let mut story = Story::new("", "ConfigMap");
+    story.apply("m1", json!({"metadata": {"labels": null}, "data": {"a": null}}));
+    assert_eq!(story.at("/data"), json!({"a": ""}));
+    assert_eq!(story.owners(), ["m1 Apply: .data.a .metadata.labels"]);
 }
 
 #[test]

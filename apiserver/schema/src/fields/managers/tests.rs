@@ -177,6 +177,28 @@ fn clients_can_edit_and_remove_the_managers() {
 }
 
 #[test]
+fn the_fields_that_a_client_sends_are_read_as_in_upstream() {
+    let check = |sent: Tree, manager: &str, expected: Tree| {
+        let mut pod = Written::new("", "Pod");
+        pod.write("mine", json!({"metadata": {"name": "a", "finalizers": ["x"]}}));
+        let mut edited = pod.live.clone().expect("written");
+        let kept = edited["metadata"]["managedFields"][0]["fieldsV1"].take();
+        edited["metadata"]["managedFields"][0]["fieldsV1"] = sent;
+        edited["metadata"]["managedFields"][0]["manager"] = json!("me");
+        let expected = if expected.is_null() { kept } else { expected };
+        assert_eq!(pod.write("other", edited), owned(&[(manager, expected)]));
+    };
+    check(json!({"f:spec": {"v:1.0": {}}}), "me", json!({"f:spec": {"v:1": {}}}));
+    check(
+        json!({"f:spec": {"f:nodeSelector": {"f:a": {}}}}),
+        "me",
+        json!({"f:spec": {"f:nodeSelector": {}}}),
+    );
+    // The entry is invalid, so the stored one remains.
+    check(json!({"f:spec": 1}), "mine", Tree::Null);
+}
+
+#[test]
 fn a_create_cannot_claim_fields_for_other_managers() {
     let mut map = Written::new("", "ConfigMap");
     let claimed = json!([{"manager": "me", "operation": "Update", "apiVersion": "v1", "time": "2001-01-01T00:00:00Z", "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {"f:k": {}}}}]);

@@ -111,6 +111,9 @@ impl Builder {
         let start = self.open();
         for (key, below) in tree.as_object().into_iter().flatten().filter(|(key, _)| *key != ".") {
             let Some(element) = element::canonical(key)? else { continue };
+            if !below.is_object() && !below.is_null() {
+                return Err(FieldsError(key.clone()));
+            }
             let first = self.open();
             self.members(below)?;
             let is_own = first == self.open() || below.get(".").is_some();
