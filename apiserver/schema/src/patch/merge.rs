@@ -30,6 +30,8 @@ fn merge_object(object: &mut Object, patch: &Object) {
                 merge_object(&mut inner, patch);
                 Some(Tree::Object(inner))
             }
+            // As in upstream, a list that replaces an object keeps the nulls in its items.
+            (Some(Tree::Object(_)), _) => Some(value.clone()),
             _ => Some(without_nulls(value)),
         };
         set_member(object, key, merged);
@@ -63,6 +65,7 @@ mod tests {
             json!({"a": {"b": null, "c": [{"d": null, "e": 1}, null]}}),
             json!({"a": {"c": [{"e": 1}, null]}}),
         );
+        check(json!({"a": {}}), json!({"a": [{"b": null}]}), json!({"a": [{"b": null}]}));
         check(json!({"a": "text"}), json!({"a": {"b": 1}}), json!({"a": {"b": 1}}));
     }
 

@@ -25,6 +25,10 @@ use crate::{Object, Tree};
 /// The sum of the items that one list of a patch names more than once. Each repetition takes time for the whole item.
 const MERGED_AGAIN: Size = Size { values: 100_000, ..DOCUMENT };
 
+/// The Go types in messages.
+const MAP: &str = "map[string]interface {}";
+const LIST: &str = "[]interface {}";
+
 type Patched<T> = Result<T, PatchError>;
 
 /// Applies a strategic merge patch to an object of a built-in kind.
@@ -146,7 +150,7 @@ fn set_element_orders(schema: Option<&Schema>, original: &mut Object, patch: &mu
     for directive in directives {
         let order = match patch.remove(&directive) {
             Some(Tree::Array(order)) => order,
-            other => return Err(bad_argument(other.as_ref())),
+            other => return Err(bad_argument(LIST, other.as_ref())),
         };
         let name = field_of(&directive, SET_ELEMENT_ORDER)
             .ok_or_else(|| malformed("invalid patch format of setElementOrder list"))?;
@@ -169,6 +173,7 @@ fn set_element_order(
     if let Some(patched) = patched {
         same_order(patched, order, merge_key)?;
     }
+    let are_objects = of_objects(live.map_or(&[], Vec::as_slice), patched.map_or(&[], Vec::as_slice));
     let merged = match (live, patch.remove(name)) {
         (Some(live), None) => live.clone(),
         (None, Some(patched)) => match without_directives(patched) {
@@ -178,18 +183,34 @@ fn set_element_order(
         (Some(live), Some(Tree::Array(patched))) => merge_list(child, strategy, live, &patched, false)?,
         _ => return Ok(()),
     };
+    let wanted = ItemPositions::of(order, merge_key);
     if let Some(key) = merge_key {
-        require_keys(&merged, key)?;
+        find_in_order(&merged, order, &wanted, key)?;
+    }
+    if let (true, Some(key)) = (are_objects?, merge_key) {
+        require_keys(order, key)?;
     }
     let server = ItemPositions::of(live.into_iter().flatten(), merge_key);
-    let arranged = arrange(merged, &ItemPositions::of(order, merge_key), &server);
+    let arranged = arrange(merged, &wanted, &server);
     drop(server);
     set_member(original, &name.into(), Some(Tree::Array(arranged)));
     Ok(())
 }
 
+/// Checks that each item has its key, and that upstream's search for it in the order meets only objects.
+fn find_in_order(items: &[Tree], order: &[Tree], wanted: &ItemPositions<'_>, key: &str) -> Patched<()> {
+    let stray = order.iter().position(|item| !item.is_object());
+    for item in items {
+        key_of(item, key)?;
+        if let Some(stray) = stray.filter(|stray| wanted.at(item).is_none_or(|at| at > *stray)) {
+            return Err(PatchError::Broken(format!("value for key {stray} is not a map")));
+        }
+    }
+    Ok(())
+}
+
 fn list_of(tree: &Tree) -> Patched<&Vec<Tree>> {
-    tree.as_array().ok_or_else(|| bad_argument(Some(tree)))
+    tree.as_array().ok_or_else(|| bad_argument(LIST, Some(tree)))
 }
 
 /// Checks that the items of the patch are in the order list, in the same order. Deletions are ignored.
@@ -219,7 +240,7 @@ fn same_item(a: &Tree, b: &Tree, merge_key: Option<&str>) -> Patched<bool> {
 }
 
 fn key_of<'a>(item: &'a Tree, key: &str) -> Patched<&'a Tree> {
-    let Tree::Object(object) = item else { return Err(bad_argument(Some(item))) };
+    let Tree::Object(object) = item else { return Err(bad_argument(MAP, Some(item))) };
     object.get(key).ok_or_else(|| no_merge_key(item, key))
 }
 
@@ -364,14 +385,14 @@ fn no_merge_key(item: &Tree, key: &str) -> PatchError {
     PatchError::Broken(format!("map: {} does not contain declared merge key: {key}", go_text(item)))
 }
 
-fn bad_argument(found: Option<&Tree>) -> PatchError {
+fn bad_argument(expected: &str, found: Option<&Tree>) -> PatchError {
     let found = match found.map(go_kind) {
-        None | Some("invalid") => "%!s(<nil>)".to_owned(),
-        Some("map") => "map[string]interface {}".to_owned(),
-        Some("slice") => "[]interface {}".to_owned(),
-        Some(other) => other.to_owned(),
+        None | Some("invalid") => "%!s(<nil>)",
+        Some("map") => MAP,
+        Some("slice") => LIST,
+        Some(other) => other,
     };
-    PatchError::Broken(format!("expected a []interface {{}}, but received a {found}"))
+    PatchError::Broken(format!("expected a {expected}, but received a {found}"))
 }
 
 #[cfg(test)]

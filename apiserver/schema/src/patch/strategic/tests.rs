@@ -214,6 +214,15 @@ fn errors_have_the_message_of_upstream() {
 }
 
 #[test]
+fn an_item_of_an_order_is_an_object_with_the_merge_key() {
+    let patch = spec(json!({"$setElementOrder/containers": ["a"], "containers": [{"name": "a"}]}));
+    check(patch, "", json!("expected a map[string]interface {}, but received a string"));
+    let order = |order: Tree| spec(json!({"$setElementOrder/containers": order}));
+    check(order(json!([{"name": "a"}, "b"])), "", json!("value for key 1 is not a map"));
+    check(order(json!([{}])), "", json!("map: map[] does not contain declared merge key: name"));
+}
+
+#[test]
 fn service_ports_are_merged_by_port_only() {
     let schema = crate::kind("", "v1", "Service").expect("a built-in kind");
     let service = json!({"spec": {"ports": [{"name": "a", "port": 53, "protocol": "UDP"}, {"name": "b", "port": 53, "protocol": "TCP"}]}});
