@@ -1,8 +1,11 @@
-//! Field managers, server-side apply and patches have the results of their plain models, for seeded histories of random objects.
+//! Field managers, server-side apply and patches, for seeded histories of random objects. The tests in this file check that the
+//! results do not depend on how a tree is held in memory. Those in [`upstream`] compare them with the results of upstream's code.
 //! With `KONTIKI_FULL`, there are many more seeds.
 
+#![expect(clippy::print_stdout, reason = "the output of a failed test names its seed")]
+
 mod generate;
-mod plain;
+mod upstream;
 
 use generate::Random;
 use json_tree::json;
@@ -25,6 +28,18 @@ struct Kind {
     versions: Vec<(&'static str, &'static Schema)>,
 }
 
+impl Kind {
+    fn convert(&self, tree: &Tree, to: &str) -> Option<(&'static Schema, Tree)> {
+        let (_, schema) = self.versions.iter().find(|(version, _)| *version == to)?;
+        let mut tree = tree.clone();
+        if schema.custom.is_some() {
+            tree["apiVersion"] = json!(to);
+            decode::conform(schema, &mut tree).ok()?;
+        }
+        Some((schema, tree))
+    }
+}
+
 fn kinds() -> Vec<Kind> {
     let built_in = |group, name, api_version| Kind {
         group,
@@ -32,7 +47,10 @@ fn kinds() -> Vec<Kind> {
         versions: vec![(api_version, schema::kind(group, "v1", name).expect("a kind"))],
     };
     let widget = |versions| Kind { group: "example.com", name: "Widget", versions };
-    let [one, two] = [("example.com/v1", custom(false)), ("example.com/v2", custom(true))];
+    let [one, two] = widget_versions().map(|(api_version, root)| {
+        let schema = Schema::from_structural("Widget".to_owned(), Structural::read(&root));
+        (api_version, &*Box::leak(Box::new(schema)))
+    });
     vec![
         built_in("", "Pod", "v1"),
         built_in("", "Service", "v1"),
@@ -44,8 +62,13 @@ fn kinds() -> Vec<Kind> {
     ]
 }
 
+/// The versions of the custom kind, each with its `openAPIV3Schema`.
+fn widget_versions() -> [(&'static str, Tree); 2] {
+    [("example.com/v1", custom(false)), ("example.com/v2", custom(true))]
+}
+
 /// The later version has an atomic struct, and lacks a field.
-fn custom(is_later: bool) -> &'static Schema {
+fn custom(is_later: bool) -> Tree {
     let object = |properties: Tree| json!({"type": "object", "properties": properties});
     let (text, number) = (json!({"type": "string"}), json!({"type": "integer"}));
     let set = json!({"type": "array", "x-kubernetes-list-type": "set", "items": number});
@@ -61,9 +84,7 @@ fn custom(is_later: bool) -> &'static Schema {
     if !is_later {
         spec["properties"]["early"] = text;
     }
-    let root =
-        object(json!({"spec": spec, "status": object(json!({"conditions": list, "replicas": number}))}));
-    Box::leak(Box::new(Schema::from_structural("Widget".to_owned(), Structural::read(&root))))
+    object(json!({"spec": spec, "status": object(json!({"conditions": list, "replicas": number}))}))
 }
 
 /// The tree as the store returns it.
@@ -76,9 +97,13 @@ fn eager(tree: &Tree) -> Tree {
     json_tree::parse(tree.to_string().as_bytes()).expect("JSON")
 }
 
+/// Checks our answer to a question, both in the form of the program in `judge`. Returns whether a server could store its objects.
+type Check<'a> = &'a mut dyn FnMut(&Kind, Tree, Tree) -> bool;
+
 /// The writes to one object.
 struct History<'a> {
     kind: &'a Kind,
+    check: Check<'a>,
     random: Random,
     live: Option<Tree>,
     /// The last configuration of each manager.
@@ -113,7 +138,8 @@ impl History<'_> {
         let (manager, time) = (self.random.below(3), format!("2025-01-01T00:00:{:02}Z", step / 3));
         let request =
             Request { api_version, schema, manager, subresource, reset: Set::of_fields(reset), time };
-        let live = self.live.as_ref().and_then(|live| self.convert(live, api_version)).map(|(_, live)| live);
+        let live =
+            self.live.as_ref().and_then(|live| self.kind.convert(live, api_version)).map(|(_, live)| live);
         let live = live.map(|live| if self.random.one_in(5) { live } else { lazy(&live) });
         let written = match (self.random.below(10), live) {
             (0, Some(mut live)) => {
@@ -127,16 +153,6 @@ impl History<'_> {
             (_, live) => self.apply(&request, live.as_ref()),
         };
         self.live = written.or(self.live.take());
-    }
-
-    fn convert(&self, tree: &Tree, to: &str) -> Option<(&'static Schema, Tree)> {
-        let (_, schema) = self.kind.versions.iter().find(|(version, _)| *version == to)?;
-        let mut tree = tree.clone();
-        if schema.custom.is_some() {
-            tree["apiVersion"] = json!(to);
-            decode::conform(schema, &mut tree).ok()?;
-        }
-        Some((schema, tree))
     }
 
     /// A variation of an earlier object, or a new one.
@@ -160,7 +176,7 @@ impl History<'_> {
         decode::conform(schema, &mut new).ok()?;
         default::apply(schema, &mut new).ok()?;
         let in_version = |(version, _): &(&'static str, _)| {
-            Some((*version, self.convert(live?, version)?, self.convert(&new, version)?.1))
+            Some((*version, self.kind.convert(live?, version)?, self.kind.convert(&new, version)?.1))
         };
         let others = self.kind.versions.iter().filter(|(version, _)| *version != api_version);
         let others: Vec<_> = others.filter_map(in_version).collect();
@@ -177,23 +193,26 @@ impl History<'_> {
             others: &others,
         };
         let (sent, mut expected) = (new.clone(), eager(&new));
-        plain::fields::update_managers(schema, live.map(eager).as_ref(), &mut expected, &write);
+        fields::update_managers(schema, live.map(eager).as_ref(), &mut expected, &write);
         fields::update_managers(schema, live, &mut new, &write);
-        assert_eq!(
-            new.to_string(),
-            expected.to_string(),
-            "{} {subresource} {reset:?}\nlive {}\nsent {sent}",
-            write.manager,
-            live.unwrap_or(&Tree::Null)
-        );
-        assert_eq!(fields::of(schema, &sent).to_tree(), plain::fields::of(schema, &sent).to_tree(), "{sent}");
-        let (got, plain) = (
-            fields::compare(schema, &sent, live.unwrap_or(&new)),
-            plain::fields::compare(schema, &sent, live.unwrap_or(&new)),
-        );
-        let got = [got.removed, got.modified, got.added].map(|set| set.to_tree());
-        assert_eq!(got, [plain.removed, plain.modified, plain.added].map(|set| set.to_tree()), "{sent}");
-        Some(new)
+        let question = self.question("update", request, live, &sent);
+        assert_eq!(new.to_string(), expected.to_string(), "{question}");
+        (self.check)(self.kind, question, json!({"object": new}));
+        self.sets(request, live.unwrap_or(&new), &sent).then_some(new)
+    }
+
+    /// Checks the fields of an object and its differences from another one. Returns whether a server could store both.
+    fn sets(&mut self, request: &Request, live: &Tree, sent: &Tree) -> bool {
+        let sets = |live: &Tree, sent: &Tree| {
+            let fields::Comparison { removed, modified, added } = fields::compare(request.schema, sent, live);
+            let [of, removed, modified, added] =
+                [fields::of(request.schema, sent), removed, modified, added].map(|set| set.to_tree());
+            json!({"of": of, "removed": removed, "modified": modified, "added": added})
+        };
+        let question = self.question("sets", request, Some(live), sent);
+        let got = sets(live, sent);
+        assert_eq!(got, sets(&eager(live), &eager(sent)), "{question}");
+        (self.check)(self.kind, question, got)
     }
 
     fn apply(&mut self, request: &Request, stored: Option<&Tree>) -> Option<Tree> {
@@ -206,6 +225,8 @@ impl History<'_> {
         }
         let live = stored.cloned().unwrap_or_else(|| decode::zero(schema));
         let (force, is_conformed) = (self.random.one_in(2), stored.is_some());
+        let mut question = self.question("apply", request, stored, &config);
+        question["force"] = force.into();
         let request = Apply {
             manager: MANAGERS[manager],
             force,
@@ -215,18 +236,19 @@ impl History<'_> {
             subresource,
             time,
             reset,
-            convert: &|tree, _, to| self.convert(tree, to),
+            convert: &|tree, _, to| self.kind.convert(tree, to),
             is_conformed,
         };
         let got = apply::apply(schema, &live, &config, &request).map_err(|error| error.to_string());
-        let expected = plain::fields::apply::apply(schema, &eager(&live), &config, &request);
-        let shown = |applied: &apply::Applied| (applied.changed, applied.object.to_string());
-        assert_eq!(
-            got.as_ref().map(shown).map_err(String::clone),
-            expected.as_ref().map(shown).map_err(ToString::to_string),
-            "{:?} {subresource} {reset:?}\nlive {live}\nconfig {config}",
-            MANAGERS[manager]
-        );
+        let unshared = Apply { is_conformed: false, ..request };
+        let expected = apply::apply(schema, &eager(&live), &config, &unshared);
+        let shown = |result: &Result<apply::Applied, String>| match result {
+            Ok(applied) => json!({"object": applied.object, "changed": applied.changed}),
+            Err(error) => json!({"error": error}),
+        };
+        let expected = shown(&expected.map_err(|error| error.to_string()));
+        assert_eq!(shown(&got).to_string(), expected.to_string(), "{question}");
+        (self.check)(self.kind, question, expected);
         let is_conflict = |error: &String| error.contains("conflict");
         self.applies[got
             .as_ref()
@@ -242,42 +264,58 @@ impl History<'_> {
         let versions: Vec<_> = self.kind.versions.iter().map(|(version, _)| replicas(version)).collect();
         let (parent, own) = (live["metadata"].get("managedFields"), replicas(request.api_version));
         let seen = scale::of_parent(parent, &versions);
-        assert_eq!(seen, plain::fields::apply::scale::of_parent(parent, &versions), "{live}");
         let taken = json!([{"apiVersion": "autoscaling/v1", "fieldsType": "FieldsV1", "manager": "scaler", "operation": "Update",
             "subresource": "scale", "fieldsV1": {"f:spec": {"f:replicas": {}}}}]);
-        let changed = self.random.pick(&[seen.unwrap_or_default(), taken]);
+        let changed = self.random.pick(&[seen.clone().unwrap_or_default(), taken]);
         let got = scale::to_parent(parent, Some(&changed), &own, &versions);
-        assert_eq!(
-            got,
-            plain::fields::apply::scale::to_parent(parent, Some(&changed), &own, &versions),
-            "{live}"
-        );
+        let question = self.question("scale", request, parent, &changed);
+        let unshared = parent.map(eager);
+        assert_eq!(seen, scale::of_parent(unshared.as_ref(), &versions), "{question}");
+        assert_eq!(got, scale::to_parent(unshared.as_ref(), Some(&changed), &own, &versions), "{question}");
+        let answer = match (seen, &got) {
+            (Ok(seen), Ok(got)) => json!({"scale": seen, "parent": got}),
+            (Err(error), _) => json!({"error": error}),
+            (_, Err(error)) => json!({"error": error}),
+        };
+        (self.check)(self.kind, question, answer);
         if let Ok(managers @ Tree::Array(_)) = got {
             live["metadata"]["managedFields"] = managers;
         }
         live
     }
+
+    fn question(&self, ask: &str, request: &Request, live: Option<&Tree>, sent: &Tree) -> Tree {
+        let versions: Tree = self.kind.versions.iter().map(|(version, _)| *version).collect();
+        json!({
+            "ask": ask, "apiVersion": request.api_version, "kind": self.kind.name, "versions": versions,
+            "manager": MANAGERS[request.manager], "subresource": request.subresource, "time": request.time,
+            "reset": request.reset.to_tree(), "live": live.cloned().unwrap_or_default(), "sent": sent,
+        })
+    }
 }
 
-#[test]
-fn managers_agree_with_the_algebra_of_sets() {
+/// Plays the history of each seed.
+fn play_histories(check: Check<'_>) {
     let (kinds, mut applies) = (kinds(), [0; 4]);
     for seed in seeds() {
         println!("seed {seed}");
         let kind = &kinds[seed as usize % kinds.len()];
-        let mut history =
-            History { kind, random: Random::new(seed), live: None, configs: Default::default(), applies };
+        let random = Random::new(seed);
+        let mut history = History { kind, check, random, live: None, configs: Default::default(), applies };
         (0..STEPS).for_each(|step| history.step(step));
         applies = history.applies;
     }
     assert!(applies.iter().all(|count| *count > 20), "each outcome of an apply occurs: {applies:?}");
 }
 
-#[test]
-fn patches_agree_with_those_that_copy() {
+/// Applies two merge patches and two strategic merge patches for each seed.
+fn play_patches(check: Check<'_>) {
     let (kinds, mut applied) = (kinds(), 0);
     for seed in seeds().flat_map(|seed| [2 * seed, 2 * seed + 1]) {
-        let (schema, mut random) = (kinds[seed as usize % kinds.len()].versions[0].1, Random::new(seed));
+        println!("seed {seed}");
+        let kind = &kinds[seed as usize % kinds.len()];
+        let (api_version, schema) = kind.versions[0];
+        let mut random = Random::new(seed);
         let (mut old, mut change) = (random.value(schema, 0), random.value(schema, 0));
         if random.one_in(2) {
             change = old.clone();
@@ -287,13 +325,35 @@ fn patches_agree_with_those_that_copy() {
             generate::tidy(schema, &mut old);
             generate::tidy(schema, &mut change);
         }
-        assert_eq!(patch::merge(&lazy(&old), &change), plain::patch::merge(&old, &change), "{old}\n{change}");
+        let mut ask = |ask: &str, change: &Tree, got: Result<Tree, patch::PatchError>| {
+            let question = json!({"ask": ask, "apiVersion": api_version, "kind": kind.name, "live": old, "sent": change});
+            let answer =
+                got.map_or_else(|error| json!({"error": error.to_string()}), |got| json!({"object": got}));
+            check(kind, question, answer);
+        };
+        let got = patch::merge(&lazy(&old), &change);
+        assert_eq!(got, patch::merge(&eager(&old), &change), "{old}\n{change}");
+        ask("merge", &change, got);
         random.direct(&mut change);
         let got = patch::strategic(schema, &lazy(&old), &change);
-        assert_eq!(got, plain::patch::strategic(schema, &old, &change), "{old}\n{change}");
+        assert_eq!(got, patch::strategic(schema, &eager(&old), &change), "{old}\n{change}");
         applied += u64::from(got.is_ok());
+        // No server accepts a strategic merge patch for a custom kind.
+        if schema.custom.is_none() {
+            ask("strategic", &change, got);
+        }
     }
     assert!(applied > seeds().end / 2, "{applied}");
+}
+
+#[test]
+fn managers_are_the_same_for_lazy_and_eager_trees() {
+    play_histories(&mut |_, _, _| true);
+}
+
+#[test]
+fn patches_are_the_same_for_lazy_and_eager_trees() {
+    play_patches(&mut |_, _, _| true);
 }
 
 #[test]
