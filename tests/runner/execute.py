@@ -24,8 +24,8 @@ EVERY_TEST = ('--lib', '--bins', '--test', '*')
 
 
 def build(targets: Sequence[str]) -> None:
-    """Always selects the whole workspace: the selection determines the features of hundreds of crates."""
-    subprocess.run(['cargo', 'build', '--workspace', '--bins'], check=True)
+    """Always selects the whole workspace and a test: any other selection changes the features of hundreds of crates."""
+    subprocess.run(['cargo', 'build', '--workspace', '--bins', '--test', 'tidy'], check=True)
     if targets:
         built = subprocess.run(['cargo', 'nextest', 'run', '--workspace', '--no-run', '--cargo-quiet', *targets])
         built.check_returncode()
