@@ -44,7 +44,8 @@ async fn rig(kills: u64, seed: u64) -> Result<()> {
         let mut api = access.connect().await?;
         ledger.check(&mut api).await.with_context(|| format!("after kill {round}"))?;
         secret(&mut api, &canary, round == 0).await?;
-        let shift = ledger.begin(&access, Refusal::Breach);
+        let mut shift = ledger.begin(&access, Refusal::Breach);
+        shift.until_acknowledged().await;
         let life = LIFE_MS.0 + random.below(LIFE_MS.1 - LIFE_MS.0);
         tokio::time::sleep(Duration::from_millis(life)).await;
         dev.kill()?;

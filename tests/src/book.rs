@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::api::{Access, Api};
@@ -20,6 +21,8 @@ pub const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 const WRITERS: u64 = 4;
 /// Number of names per writer: few, so that names are created, changed and deleted repeatedly.
 const NAMES: u64 = 12;
+/// The tests require more than four writes for each fault.
+const ACKNOWLEDGED_MIN: usize = 5;
 
 /// The state of an object according to the answers to its writer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +65,16 @@ pub struct Ledger {
 /// Running writers.
 pub struct Shift {
     writers: Vec<JoinHandle<Result<Written>>>,
+    /// The number of acknowledged writes that have a resourceVersion.
+    acknowledged: watch::Receiver<usize>,
+}
+
+impl Shift {
+    /// Waits until some writes are acknowledged, so that a fault has something to lose on a busy machine too. Also returns if
+    /// all writers have ended; [`Ledger::end`] then has their errors.
+    pub async fn until_acknowledged(&mut self) {
+        let _ = self.acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN).await;
+    }
 }
 
 impl Ledger {
@@ -73,11 +86,13 @@ impl Ledger {
     /// Starts the writers. Each writes until its connection breaks or a refusal ends its shift.
     pub fn begin(&mut self, access: &Access, refusal: Refusal) -> Shift {
         let (round, books) = (self.round, std::mem::take(&mut self.books));
+        let (counter, acknowledged) = watch::channel(0);
         let start = |(book, number)| {
-            let writer = Writer { number, round, random: self.random.fork(), refusal };
+            let writer =
+                Writer { number, round, random: self.random.fork(), refusal, counter: counter.clone() };
             tokio::spawn(writer.write(access.clone(), book))
         };
-        Shift { writers: books.into_iter().zip(0..).map(start).collect() }
+        Shift { writers: books.into_iter().zip(0..).map(start).collect(), acknowledged }
     }
 
     /// Waits for the writers and returns the number of acknowledged writes. Fails if a write was refused that should
@@ -152,6 +167,7 @@ struct Writer {
     round: u64,
     random: Random,
     refusal: Refusal,
+    counter: watch::Sender<usize>,
 }
 
 impl Writer {
@@ -188,6 +204,7 @@ impl Writer {
                 Some(content) => {
                     let revision = revision_of(&answer)?;
                     revisions.push(revision);
+                    self.counter.send_modify(|count| *count += 1);
                     State::Present { content, revision }
                 }
             };

@@ -90,7 +90,8 @@ async fn rig(cuts: u64, seed: u64, kernel: Option<&Path>) -> Result<usize> {
         let access = Access::read(&dev.kubeconfig)?;
         let mut api = access.connect().await?;
         ledger.check(&mut api).await.with_context(|| format!("after cut {cut}"))?;
-        let shift = ledger.begin(&access, Refusal::Stop);
+        let mut shift = ledger.begin(&access, Refusal::Stop);
+        shift.until_acknowledged().await;
         let life = LIFE_MS.0 + random.below(LIFE_MS.1 - LIFE_MS.0);
         tokio::time::sleep(Duration::from_millis(life)).await;
         disk.cut()?;

@@ -101,7 +101,8 @@ async fn failing() -> Result<()> {
         let mut api = access.connect().await?;
         ledger.check(&mut api).await.with_context(|| format!("before failure {failure}"))?;
         let before = sick.log_folder()?;
-        let shift = ledger.begin(&access, Refusal::Stop);
+        let mut shift = ledger.begin(&access, Refusal::Stop);
+        shift.until_acknowledged().await;
         tokio::time::sleep(HEALTHY).await;
         sick.is("fail")?;
         let written = ledger.end(shift).await?;
