@@ -106,7 +106,12 @@ mkdir -m 777 user
 chmod -R a+rX,a-w backups keys
 chmod a+x .
 user=(env "TMPDIR=$PWD/user")
-[ "$(id -u)" != 0 ] || user+=(setpriv --reuid 65534 --regid 65534 --clear-groups)
+if [ "$(id -u)" = 0 ] && setpriv --reuid 65534 true 2>/dev/null; then
+    user+=(setpriv --reuid 65534 --regid 65534 --clear-groups)
+elif [ "$(id -u)" = 0 ]; then
+    # The root of a user namespace has no other user. In a further namespace, it has another id and no capabilities.
+    user+=(unshare --map-user 65534 --map-group 65534)
+fi
 # dev FLAG…: the descriptor leads to the program also if the user cannot enter its directory.
 dev() {
     export KUBECONFIG=$PWD/user/dev.kubeconfig
