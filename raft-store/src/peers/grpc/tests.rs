@@ -261,20 +261,20 @@ async fn a_panic_of_the_accept_loop_reaches_the_caller_which_serves_the_same_por
     tracing::subscriber::set_global_default(PanickingLog).expect("no other test has a log");
     let authority = Authority::new();
     let member = start(&authority, 1, Begin::NewCluster).await;
-    let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    socket.set_nonblocking(true).expect("a socket");
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+    let socket = socket.listen(1024).and_then(TcpListener::into_std).expect("a listener");
     let address = socket.local_addr().expect("bound").to_string();
     let attempt = || {
         let listener = TcpListener::from_std(socket.try_clone().expect("a socket")).expect("a runtime");
         tokio::spawn(serve(member.store.clone(), listener, authority.server(), member.stop.clone()))
     };
-    let (first, mut silent) = (attempt(), Vec::new());
-    while !first.is_finished() {
-        assert!(silent.len() < 400, "the loop has not panicked");
-        silent.push(tokio::net::TcpStream::connect(&address).await.expect("the port is open"));
-        tokio::time::sleep(Duration::from_millis(if silent.len() > 256 { 200 } else { 0 })).await;
-    }
-    assert!(first.await.is_err_and(|error| error.is_panic()));
+    // They wait in the backlog, so the loop gets too many at once. On a busy machine, the handshakes of connections that arrive
+    // one by one would time out before there are enough.
+    let silent =
+        Vec::from_iter((0..300).map(|_| std::net::TcpStream::connect(&address).expect("the port is open")));
+    let first = tokio::time::timeout(Duration::from_secs(60), attempt()).await.expect("the loop panics");
+    assert!(first.is_err_and(|error| error.is_panic()));
     drop(silent);
     let second = attempt();
     let (newcomer, way) = (start(&authority, 2, Begin::Join).await, Grpc::new(authority.client(&authority)));
