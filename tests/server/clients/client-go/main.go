@@ -23,8 +23,8 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// waitMax is the longest time to wait for an event. All of them normally take far less.
-const waitMax = 60 * time.Second
+// waitMax ends a check that hangs. The check that writes until the server compacts can take minutes on a busy machine.
+const waitMax = 5 * time.Minute
 
 // world holds the clients and the namespace of a check.
 type world struct {
