@@ -10,14 +10,16 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from model import Choice, Part, Pattern, Tier, any_of
+from model import Choice, Part, Pattern, Stage, Tier, any_of
 from report import Result, read_junit, say
 from stages import OWNERS
 
 TARGET = Path(os.environ.get('CARGO_TARGET_DIR', 'target'))
 CORES = len(os.sched_getaffinity(0))
-# Most tests wait for more time than they compute. The upper bounds are for memory: a test with nodes takes up to 1 GiB.
-TESTS_AT_ONCE = {Tier.FIRST: min(4 * CORES, 24), Tier.SYSTEM: min(2 * CORES + 2, 10)}
+# Many tests wait for more time than they compute. The upper bounds are for memory: a test with nodes takes up to 1 GiB.
+TESTS_AT_ONCE = {Tier.FIRST: min(3 * CORES, 24), Tier.SYSTEM: min(2 * CORES, 10)}
+# The tests with nodes have timeouts of the product, so virtual machines get only the CPU time that they leave.
+NICENESS = {Tier.FIRST: 0, Tier.SYSTEM: 19}
 # The exit code of cargo-nextest for a run with failed tests.
 TESTS_FAILED = 100
 EVERY_TEST = ('--lib', '--bins', '--test', '*')
@@ -25,7 +27,7 @@ EVERY_TEST = ('--lib', '--bins', '--test', '*')
 
 def build(targets: Sequence[str]) -> None:
     """Always selects the whole workspace and a test: any other selection changes the features of hundreds of crates."""
-    subprocess.run(['cargo', 'build', '--workspace', '--bins', '--test', 'tidy'], check=True)
+    subprocess.run(['cargo', 'build', '--profile=test', '--workspace', '--bins', '--test', 'tidy'], check=True)
     if targets:
         built = subprocess.run(['cargo', 'nextest', 'run', '--workspace', '--no-run', '--cargo-quiet', *targets])
         built.check_returncode()
@@ -42,7 +44,7 @@ def targets_of(choices: Sequence[Choice]) -> Sequence[str]:
 def run_short(choices: Sequence[Choice], logs: Path) -> list[Result]:
     commands = Commands(logs)
     with ThreadPoolExecutor(min(CORES, 4)) as pool:
-        waiting = [(one.stage.name, part) for one in choices for part in one.commands()]
+        waiting = [(one.stage, part) for one in choices for part in one.commands()]
         running = [pool.submit(commands.run_in_background, *row) for row in waiting]
         try:
             tests = [result for tier in Tier for result in run_tests(tier, choices)]
@@ -80,7 +82,7 @@ def unused_patterns(choices: Sequence[Choice], tests: Sequence[Pattern]) -> list
 
 
 class Commands:
-    """Runs parts at the lowest priority, so that they take only the processor time that the tests leave."""
+    """Runs parts beside the tests."""
 
     def __init__(self, logs: Path) -> None:
         self.logs = logs
@@ -88,18 +90,18 @@ class Commands:
         self.running: list[subprocess.Popen] = []
         self.is_stopped = False
 
-    def run_in_background(self, stage: str, part: Part) -> Result:
+    def run_in_background(self, stage: Stage, part: Part) -> Result:
         began, log = time.monotonic(), self.logs / f'{part.name}.log'
         with self.lock, log.open('wb') as file:
             if self.is_stopped:
-                return Result(stage, part.name, 0, part.name, 'not run')
+                return Result(stage.name, part.name, 0, part.name, 'not run')
             # A new group lets `stop` reach all its processes. A new session would get its own share of the CPU.
-            command = ['nice', '-n', '19', 'sh', '.ci/parts', part.name]
+            command = ['nice', '-n', str(NICENESS[stage.tier]), 'sh', '.ci/parts', part.name]
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, preexec_fn=os.setpgrp
             )
             self.running.append(process)
-        return result_of(stage, part, process.wait(), log, began)
+        return result_of(stage.name, part, process.wait(), log, began)
 
     def stop(self) -> None:
         with self.lock:

@@ -56,7 +56,7 @@ class Stage:
     times: tuple[str, str]
     # The arguments of .ci/deps.
     installs: str = ''
-    # The short form is these tests, and commands that only compute. Those run beside the tests, at a low priority.
+    # The short form is these tests, and commands that only compute. Those run beside the tests.
     tests: tuple[Pattern, ...] = ()
     commands: tuple[Part, ...] = ()
     # The long form adds these, one at a time.

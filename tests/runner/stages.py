@@ -7,7 +7,7 @@ STAGES = (
     Stage(
         'lint', Tier.FIRST, 'formatting, lints, dependency and repository rules', '', ('? min', '1 min'),
         installs='lint',
-        tests=patterns('tests::tidy'),
+        tests=patterns('tests::tidy', 'tests::nodes docs::page'),
         commands=(Part('linters', 'rustfmt, clippy, cargo-deny, and the linters of Python and shell'),),
         long=(Part('tables', 'the tables of proto/k8s against the source tree in KUBERNETES_SOURCE'),),
     ),
@@ -127,10 +127,14 @@ STAGES = (
         files=('README.md', 'docs/start/', 'docs/operate/', 'docs/reference/', 'packaging/', 'ops/host/', 'examples/'),
     ),
     Stage(
-        'clients', Tier.SYSTEM, 'clients in Go, Python and JavaScript, and the web page', 'Go, npm, Chromium',
+        'clients', Tier.SYSTEM, 'Go, Python, JavaScript, older kubectls, and the web page', 'Go, npm, Chromium',
         ('? min', '1 h'),
         installs='clients page operate',
-        tests=patterns('tests::server clients::', 'tests::nodes scenarios::the_page', 'schema::ownership upstream::'),
+        tests=patterns(
+            'tests::server clients::',
+            'tests::nodes scenarios::the_page stories::stories_with_older',
+            'schema::ownership upstream::',
+        ),
         commands=(Part('other-linters', 'go vet, eslint and tsc'),),
         long=(
             Part('page', 'the web page with 5,000 pods'),

@@ -59,6 +59,12 @@ fn sequences(pages: &[Page]) -> Vec<Vec<&Page>> {
     sequences
 }
 
+/// Without root, and before any machine starts.
+#[test]
+fn pages_can_be_played() {
+    assert!(!sequences(&pages()).is_empty());
+}
+
 #[test]
 fn commands_of_the_documentation_work() {
     let pages = pages();

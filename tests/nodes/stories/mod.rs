@@ -88,9 +88,23 @@ fn with_each(versions: &[&str], update: bool, play: impl Fn(&str) -> Vec<String>
     })
 }
 
+/// With the newest kubectl. An update takes all versions, because it compares the others with the newest.
 #[test]
 fn stories_without_a_node() {
-    let (update, versions) = plan(&KUBECTLS);
+    let first = if std::env::var_os("UPDATE").is_some() { 0 } else { KUBECTLS.len() - 1 };
+    play_without_a_node(&KUBECTLS[first..]);
+}
+
+#[test]
+fn stories_with_older_kubectls() {
+    if ["UPDATE", "KUBECTL"].iter().any(|name| std::env::var_os(name).is_some()) {
+        return skipped::report!("UPDATE and KUBECTL apply to stories_without_a_node");
+    }
+    play_without_a_node(&KUBECTLS[..KUBECTLS.len() - 1]);
+}
+
+fn play_without_a_node(versions: &[&'static str]) {
+    let (update, versions) = plan(versions);
     let with = |version: &str| {
         let logs = tempfile::tempdir().expect("a folder");
         let log = logs.path().join("audit.log");
