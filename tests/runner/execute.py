@@ -17,7 +17,7 @@ from stages import OWNERS
 TARGET = Path(os.environ.get('CARGO_TARGET_DIR', 'target'))
 CORES = len(os.sched_getaffinity(0))
 # Many tests wait for more time than they compute. The upper bounds are for memory: a test with nodes takes up to 1 GiB.
-TESTS_AT_ONCE = {Tier.FIRST: min(3 * CORES, 24), Tier.SYSTEM: min(2 * CORES, 10)}
+TESTS_AT_ONCE = {Tier.FIRST: min(3 * CORES, 24), Tier.SYSTEM: min(2 * CORES + 1, 10)}
 # The tests with nodes have timeouts of the product, so virtual machines get only the CPU time that they leave.
 NICENESS = {Tier.FIRST: 0, Tier.SYSTEM: 19}
 # The exit code of cargo-nextest for a run with failed tests.
