@@ -90,7 +90,9 @@ def run(plan: Plan) -> int:
         plan = without_passed(plan, progress)
     for line in machine.lacks(plan.stages(), str(TARGET)):
         say(f'warning: {line}')
-    clock.phase('install', lambda: machine.install(STAGES if plan.parts else plan.stages()))
+    # A long form may use the programs of any stage.
+    is_long = any(part in stage.long for stage, part in plan.parts)
+    clock.phase('install', lambda: machine.install(STAGES if is_long else plan.stages()))
     clock.phase('build', lambda: execute.build(execute.targets_of(plan.short)))
 
     results: list[Result] = []

@@ -35,7 +35,10 @@ def lacks(stages: Sequence[Stage], target: str) -> list[str]:
     lines = []
     system = [stage.name for stage in stages if stage.tier is Tier.SYSTEM]
     if system and not is_root():
-        lines.append(f'not root, so most tests of {", ".join(dict.fromkeys(system))} are skipped; use sudo')
+        lines.append(f'not root, so most tests of {", ".join(dict.fromkeys(system))} are skipped; run it as root')
+    if not is_root() and any(stage.name in ('kubectl', 'servers') for stage in stages):
+        missing = [program for program in ('curl', 'openssl') if not shutil.which(program)]
+        lines += [f'no {program}, so the tests that use it fail; install the package {program}' for program in missing]
     if any(stage.name == 'servers' for stage in stages):
         lines += lacks_of_servers()
     is_built = os.path.exists(f'{target}/debug/kontiki')
@@ -55,7 +58,7 @@ def lacks_of_servers() -> list[str]:
         lines.append('no `ip`, so tests with several hosts are skipped; install the package iproute2')
     if not works('--map-root-user') and not works():
         lines.append(
-            'no user namespaces, so tests with several hosts are skipped; use sudo, or on Ubuntu run: '
+            'no user namespaces, so tests with several hosts are skipped; run it as root, or on Ubuntu: '
             'sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0'
         )
     if not is_root() and not glob.glob('/usr/lib/*/faketime/libfaketime.so.1'):

@@ -114,7 +114,7 @@ STAGES = (
         'manual', Tier.SYSTEM, 'the commands of the manual, installations and packages', 'PostgreSQL, Go',
         ('? min', '2 h'),
         installs='operate hosts package',
-        tests=patterns('tests::nodes docs:: installed::', 'tests::server packages:: upgrade::'),
+        tests=patterns('tests::nodes docs:: installed::', 'tests::server packages::'),
         long=(
             Part('database', 'the page on which PostgreSQL survives a mistake, a move, a lost host and a lost cluster'),
             Part('rehearsal', 'the page on which a chart with a database is upgraded on a copy of a cluster'),
@@ -122,7 +122,8 @@ STAGES = (
             Part('witness-page', 'the page on two servers and a witness'),
             Part('hosts', 'all profiles of hosts, and an installation whose pod fails'),
             Part('install', '`cargo install` from a clone, outside the checkout'),
-            Part('upgrade', 'upgrades with failures, with a witness, and under load from the program in OLD'),
+            Part('upgrade', 'upgrades with failures, with a witness, and under load from the program in OLD',
+                 patterns('tests::server upgrade::')),
         ),
         files=('README.md', 'docs/start/', 'docs/operate/', 'docs/reference/', 'packaging/', 'ops/host/', 'examples/'),
     ),
