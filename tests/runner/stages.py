@@ -69,6 +69,7 @@ STAGES = (
             'tests::nodes',
             'tests::server notifications::alertmanager_',
             'nodeagent::rig',
+            'nodeagent::fake volumes_are_set_up_and_removed',
             'nodeagent volumes::copies::tests::',
             'volume-data tests::clones:: tests::backups::restic_ tests::repositories::a_prune_frees_',
             'benches::bin/benches scale::the_work_',
