@@ -51,7 +51,7 @@ def stage_table() -> str:
         for stage in (stage for stage in STAGES if stage.tier is tier):
             lines.append(f'  {stage.name:<11}{stage.times[0]:>7}{stage.times[1]:>8}  {stage.needs:<21}{stage.shows}')
         lines.append('')
-    lines.append('The times are those of one stage alone on two cores, without the build.')
+    lines.append('The times are rough, for one stage on two cores and without the build.')
     lines.append('`./x test full STAGE` adds the long form, and `./x test --list STAGE` shows what that has and needs.')
     return '\n'.join(lines)
 

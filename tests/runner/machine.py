@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from model import Stage, Tier
 
-# Measured with a clean clone, and rounded up: the build, and the largest files of tests that run side by side.
+# The build takes 4 GiB in CI. The rest is an allowance for debug information and incremental state.
 BUILD_GIB = 12
 TESTS_GIB = {Tier.FIRST: 1, Tier.SYSTEM: 5}
 

@@ -5,14 +5,14 @@ from model import Owners, Part, Stage, Tier, patterns
 # fmt: off
 STAGES = (
     Stage(
-        'lint', Tier.FIRST, 'formatting, lints, dependency and repository rules', '', ('? min', '1 min'),
+        'lint', Tier.FIRST, 'formatting, lints, dependency and repository rules', '', ('2 min', '1 min'),
         installs='lint',
         tests=patterns('tests::tidy', 'tests::nodes docs::page'),
         commands=(Part('linters', 'rustfmt, clippy, cargo-deny, and the linters of Python and shell'),),
         long=(Part('tables', 'the tables of proto/k8s against the source tree in KUBERNETES_SOURCE'),),
     ),
     Stage(
-        'unit', Tier.FIRST, 'the tests of each crate, and the fuzzing corpus', '', ('? min', 'hours'),
+        'unit', Tier.FIRST, 'the tests of each crate, and the fuzzing corpus', '', ('4 min', 'hours'),
         tests=patterns('*'),
         long=(
             Part('short-paths', 'many more seeds that compare the short paths of a write with the plain ones'),
@@ -23,7 +23,7 @@ STAGES = (
         ),
     ),
     Stage(
-        'simulator', Tier.FIRST, 'the store and the control plane under simulated faults', '', ('? min', 'hours'),
+        'simulator', Tier.FIRST, 'the store and the control plane under simulated faults', '', ('5 min', 'hours'),
         tests=patterns('chaos::plane'),
         commands=(
             Part('store-seeds', '2,500 seeds of the store, or those in KONTIKI_SEEDS', patterns('chaos::simulator')),
@@ -34,7 +34,7 @@ STAGES = (
         ),
     ),
     Stage(
-        'recorded', Tier.FIRST, "upstream's recorded answers and settled states", '', ('? min', 'hours'),
+        'recorded', Tier.FIRST, "upstream's recorded answers and settled states", '', ('1 min', 'hours'),
         tests=patterns('tests::upstream replayed::'),
         long=(
             Part('settled-states', "all states in which upstream's controllers and scheduler settle"),
@@ -44,7 +44,7 @@ STAGES = (
         files=('tests/upstream/recorded/', 'tests/upstream/settle/', 'tests/upstream/random/', 'proto/k8s/generate/'),
     ),
     Stage(
-        'kubectl', Tier.FIRST, 'kubectl, helm and the commands of kontiki; with root, a node', '', ('? min', '10 min'),
+        'kubectl', Tier.FIRST, 'kubectl, helm and the commands of kontiki; with root, a node', '', ('2 min', '10 min'),
         tests=patterns(
             'tests::nodes stories::stories_without stories::stories_on_upstream stories::the_',
             'tests::server command_line:: dev:: imports:: clients::helm clients::kube_rs',
@@ -54,7 +54,7 @@ STAGES = (
     ),
     Stage(
         'servers', Tier.FIRST, 'clusters of servers: crashes, joining, backups, restores', 'user namespaces, ip',
-        ('? min', '1 h'),
+        ('3 min', '1 h'),
         tests=patterns('tests::server', 'tests::nodes kill9::nothing_ starting::lost:: starting::manifests::'),
         long=(
             Part('histories', '2,000 random histories that are taken back, and the fixed ones with every command'),
@@ -63,7 +63,7 @@ STAGES = (
     ),
     Stage(
         'nodes', Tier.SYSTEM, 'pods, volumes, images, keys and the witness on local clusters', 'containerd',
-        ('? min', '2 h'),
+        ('12 min', '2 h'),
         installs='plugins operate',
         tests=patterns(
             'tests::nodes',
@@ -86,7 +86,7 @@ STAGES = (
     ),
     Stage(
         'packets', Tier.SYSTEM, 'packets through Services, policies, load balancers and Ingresses', 'containerd, nginx',
-        ('? min', '5 min'),
+        ('4 min', '5 min'),
         installs='network',
         tests=patterns(
             'tests::nodes scenarios::network_ cluster_nodes::',
@@ -100,7 +100,7 @@ STAGES = (
     ),
     Stage(
         'outages', Tier.SYSTEM, 'power cuts, full disks, lost hosts, overload, two years', 'loop devices',
-        ('? min', '30 min'),
+        ('5 min', '30 min'),
         tests=patterns(
             'tests::nodes kill9:: ha:: overload:: two_years:: starting::',
             'tests::server powercut:: health::a_full_disk',
@@ -113,7 +113,7 @@ STAGES = (
     ),
     Stage(
         'manual', Tier.SYSTEM, 'the commands of the manual, installations and packages', 'PostgreSQL, Go',
-        ('? min', '2 h'),
+        ('7 min', '2 h'),
         installs='operate hosts package',
         tests=patterns('tests::nodes docs:: installed::', 'tests::server packages::'),
         long=(
@@ -130,7 +130,7 @@ STAGES = (
     ),
     Stage(
         'clients', Tier.SYSTEM, 'Go, Python, JavaScript, older kubectls, and the web page', 'Go, npm, Chromium',
-        ('? min', '1 h'),
+        ('6 min', '1 h'),
         installs='clients page operate',
         tests=patterns(
             'tests::server clients::',
@@ -146,7 +146,7 @@ STAGES = (
         files=('apiserver/ui/',),
     ),
     Stage(
-        'vm', Tier.SYSTEM, "IPVS, systemd and the .deb on Debian's kernel", 'QEMU', ('? min', 'hours'),
+        'vm', Tier.SYSTEM, "IPVS, systemd and the .deb on Debian's kernel", 'QEMU', ('10 min', 'hours'),
         installs='vm machine package',
         commands=(
             Part('vm-hosts', 'two hosts that are installed from the package'),
@@ -160,7 +160,7 @@ STAGES = (
     ),
     Stage(
         'chaos', Tier.SYSTEM, 'faults on real clusters: mixed, with a witness, with volumes', 'loop devices',
-        ('? min', '2 h'),
+        ('6 min', '2 h'),
         installs='network',
         tests=patterns('tests::nodes chaos::'),
         long=(
@@ -174,7 +174,7 @@ STAGES = (
     ),
     Stage(
         'upstream', Tier.SYSTEM, "components in separate processes; long: upstream's suites", 'containerd',
-        ('? min', 'a day'),
+        ('1 min', 'a day'),
         tests=patterns('tests::upstream swap::all_components_run_in_processes_of_their_own'),
         long=(
             Part('component-swap', "each of upstream's components in the place of ours, and the reverse",
