@@ -26,6 +26,9 @@ use super::member::{Connection, Output};
 use writing::Inclusion;
 
 const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
+/// The values of a new schedule.
+const EVERY: SignedDuration = SignedDuration::from_hours(6);
+const KEEP: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// How long a command that also works without a cluster waits for the password of the volumes.
 const PASSWORD_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -50,17 +53,17 @@ enum Verb {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Let every server write backups, and archive all changes between them.
+    /// Let every server write backups, and archive all changes between them. Values that are not given stay as they are.
     Schedule {
         /// Directory on the host of each server, or s3://, gs:// or az://BUCKET/FOLDER.
-        #[arg(value_parser = directory, required_unless_present = "off")]
+        #[arg(value_parser = directory, required_unless_present_any = ["off", "every", "keep", "volumes_every"])]
         dir: Option<PathBuf>,
-        /// Time between two backups.
-        #[arg(long, default_value = "6h", value_parser = duration)]
-        every: SignedDuration,
-        /// Retention: how far back a restore is possible.
-        #[arg(long, default_value = "7d", value_parser = duration)]
-        keep: SignedDuration,
+        /// Time between two backups; 6h in a new schedule.
+        #[arg(long, value_parser = duration)]
+        every: Option<SignedDuration>,
+        /// Retention: how far back a restore is possible; 7d in a new schedule.
+        #[arg(long, value_parser = duration)]
+        keep: Option<SignedDuration>,
         /// Time between two backups of a volume whose claim names none, or never. It sets volume-backup-interval.
         #[arg(long, value_name = "TIME", value_parser = writing::interval, conflicts_with = "off")]
         volumes_every: Option<String>,
@@ -120,6 +123,13 @@ struct BackupArgs {
     name: Option<String>,
 }
 
+/// The values that `backup schedule` was given.
+struct ScheduleChange {
+    directory: Option<PathBuf>,
+    every: Option<SignedDuration>,
+    keep: Option<SignedDuration>,
+}
+
 /// The result of a verb as JSON and as text.
 pub(super) type CommandOutput = Result<(Value, String), Failure>;
 
@@ -144,16 +154,15 @@ impl Backup {
             Verb::Create { dir, inclusion, connection } => {
                 return writing::create(&connection, (&dir, &inclusion), self.output, progress);
             }
-            Verb::Schedule { dir: Some(directory), every, keep, volumes_every, connection, .. } => {
-                run(async {
-                    if let Some(interval) = volumes_every {
-                        writing::set_interval(&connection, &interval).await?;
-                    }
-                    let output =
-                        schedule(&connection, Schedule { directory: directory.clone(), every, keep }).await?;
-                    writing::describe_schedule(&connection, &directory, output).await
-                })?
-            }
+            Verb::Schedule { dir, every, keep, volumes_every, connection, off: false } => run(async {
+                let report: Report = connection.members()?.backups(&Request::Report).await?;
+                let wanted = ScheduleChange { directory: dir, every, keep }.applied_to(report.schedule)?;
+                if let Some(interval) = volumes_every {
+                    writing::set_interval(&connection, &interval).await?;
+                }
+                let output = schedule(&connection, &wanted).await?;
+                writing::describe_schedule(&connection, &wanted.directory, output).await
+            })?,
             Verb::Schedule { connection, .. } => run(unschedule(&connection))?,
             Verb::List { dir, volumes, keys, connection } => {
                 let ((json, text), keys) = (list(&dir)?, keys.as_deref().map(Keys::read).transpose()?);
@@ -181,14 +190,28 @@ impl Backup {
     }
 }
 
+impl ScheduleChange {
+    fn applied_to(self, present: Option<Schedule>) -> Result<Schedule, Failure> {
+        let new = |directory| Schedule { directory, every: EVERY, keep: KEEP };
+        let base = present.or_else(|| self.directory.clone().map(new)).ok_or_else(|| {
+            Failure::new(Code::Usage, "the cluster has no schedule of backups")
+                .fix("name a directory or a bucket: kontiki backup schedule DIR")
+        })?;
+        Ok(Schedule {
+            directory: self.directory.unwrap_or(base.directory),
+            every: self.every.unwrap_or(base.every),
+            keep: self.keep.unwrap_or(base.keep),
+        })
+    }
+}
+
 /// Stores the schedule, and waits for the first backup of the asked server.
-async fn schedule(connection: &Connection, schedule: Schedule) -> CommandOutput {
+async fn schedule(connection: &Connection, schedule: &Schedule) -> CommandOutput {
     /// A failure of the previous schedule can be reported for five seconds.
     const POLLS_BEFORE_FAILURE: u32 = 24;
     const POLLS_MAX: u32 = 1200;
     connection.note_foreign(&schedule.directory)?;
     let (members, client) = (connection.members()?, connection.client()?);
-    members.backups::<Report>(&Request::Report).await?;
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": schedule});
     client
@@ -200,7 +223,7 @@ async fn schedule(connection: &Connection, schedule: Schedule) -> CommandOutput 
         match report.failure {
             Some(failure) if polls >= POLLS_BEFORE_FAILURE => return Err(failure),
             None if report.archives_to.as_ref() == Some(&schedule.directory) => {
-                let Schedule { directory, every, keep } = &schedule;
+                let Schedule { directory, every, keep } = schedule;
                 return Ok((
                     json!(schedule),
                     format!(

@@ -90,6 +90,10 @@ async fn backups_of_a_removed_server_go(hosts: &Hosts, folder: &Path) -> Result<
     start(&mut first, None).await?;
     start(&mut former, Some(&first)).await?;
     former.ask("backup schedule backups --every 10s --keep 10s")?;
+    for words in ["backups", "--every 10s", "--volumes-every 1h"] {
+        let said = former.ask(&format!("backup schedule {words}"))?;
+        ensure!(said.contains("every 10s, archives all changes, and keeps 10s"), "{words}: {said}");
+    }
     let id = steps::id(&former)?;
     first.ask(&format!("member remove {id}"))?;
     former.kill();
