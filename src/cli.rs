@@ -287,7 +287,7 @@ fn data_dir(mut command: &ArgMatches) -> Result<Vec<OsString>, Failure> {
     let is_default =
         is_known("data_dir") && command.value_source("data_dir") == Some(ValueSource::DefaultValue);
     // With another cluster, the directory is not read.
-    if !is_default || ["local", "kubeconfig", "context"].into_iter().any(is_given) {
+    if !is_default || ["local", "local_name", "kubeconfig", "context"].into_iter().any(is_given) {
         return Ok(Vec::new());
     }
     let has_token = is_given("token_file");

@@ -28,6 +28,9 @@ pub(super) struct ApiFlags {
     /// Context in the kubeconfig; by default its current one.
     #[arg(long)]
     context: Option<String>,
+    /// Name of a cluster of `kontiki local`, instead of a kubeconfig.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["kubeconfig", "context"])]
+    pub(super) local: Option<String>,
 }
 
 pub(super) struct Api(Remote);
@@ -69,7 +72,7 @@ impl ApiFlags {
 
     /// The client of the kubeconfig, or of the usual local cluster if there is none. `server` replaces its URL.
     pub(super) fn remote(&self, server: Option<&str>) -> Result<Remote, Failure> {
-        let mut files = self.files();
+        let mut files = self.files()?;
         if files.is_empty() {
             files.push(ExistingCluster::usual().map(|local| local.kubeconfig()).ok_or_else(|| {
                 Failure::new(Code::Usage, "cannot use the kubeconfig")
@@ -83,16 +86,19 @@ impl ApiFlags {
     }
 
     /// The files to merge. Those of KUBECONFIG that do not exist are left out, as in kubectl, unless none exists.
-    pub(super) fn files(&self) -> Vec<PathBuf> {
+    pub(super) fn files(&self) -> Result<Vec<PathBuf>, Failure> {
+        if let Some(name) = &self.local {
+            return Ok(vec![ExistingCluster::named(name)?.kubeconfig()]);
+        }
         if let Some(given) = &self.kubeconfig {
-            return vec![given.clone()];
+            return Ok(vec![given.clone()]);
         }
         let list = std::env::var_os("KUBECONFIG").unwrap_or_default();
         let listed = std::env::split_paths(&list).filter(|path| !path.as_os_str().is_empty());
         let (present, missing): (Vec<_>, Vec<_>) = listed.partition(|path| path.try_exists().unwrap_or(true));
         let home = std::env::home_dir().map(|home| home.join(".kube/config"));
         let usual = home.into_iter().chain([INSTALLED.into()]).find(|path| std::fs::File::open(path).is_ok());
-        [present, missing].into_iter().find(|files| !files.is_empty()).unwrap_or(Vec::from_iter(usual))
+        Ok([present, missing].into_iter().find(|files| !files.is_empty()).unwrap_or(Vec::from_iter(usual)))
     }
 
     /// Whether the command line names a kubeconfig or a context.
@@ -103,7 +109,7 @@ impl ApiFlags {
     /// These flags for another command, each after a space.
     pub(super) fn flags(&self) -> String {
         let file = self.kubeconfig.as_ref().map(|path| path.display().to_string());
-        words([("kubeconfig", file), ("context", self.context.clone())])
+        words([("kubeconfig", file), ("context", self.context.clone()), ("local", self.local.clone())])
     }
 
     /// Runs a command with the connection.
@@ -133,7 +139,7 @@ impl Api {
         self.get("/kontiki/v1/status", &[]).await.map_err(|failure| {
             match failure.code() == Code::NotFound as u8 {
                 true => Failure::new(Code::NotFound, format!("{} is not a Kontiki server", self.server()))
-                    .fix("select another cluster with --name, --context or --kubeconfig"),
+                    .fix("select another cluster with --local, --context or --kubeconfig"),
                 false => failure,
             }
         })

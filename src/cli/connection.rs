@@ -5,30 +5,36 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use command::failure::{Code, Failure};
-use kontiki_cluster::administration::Administration;
+use command::shell::quoted;
+use kontiki_cluster::administration::{Administration, read_key};
 use kontiki_cluster::config::own_url;
 use kontiki_cluster::kubeconfig::{COMMAND, Overrides, Remote};
 use kontiki_cluster::peers::{Members, server_of};
 use kontiki_cluster::tokens::Tokens;
 use kontiki_local::ExistingCluster;
+use kube::config::Kubeconfig;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 
 use super::api::{Api, ApiFlags};
 
 /// The cluster to ask, and the credentials for it.
 #[derive(Debug, Args)]
 pub(super) struct Connection {
-    /// Name of a cluster of `kontiki local`.
-    #[arg(long = "name", value_name = "NAME", conflicts_with_all = ["kubeconfig", "context", "server", "data_dir"])]
-    local: Option<String>,
+    /// The same as --local.
+    #[arg(long = "name", value_name = "NAME", conflicts_with_all = ["local", "kubeconfig", "context", "server", "data_dir"])]
+    local_name: Option<String>,
     #[command(flatten)]
     api: ApiFlags,
     /// URL of any server of the cluster; by default that of the server on this host, or that in the kubeconfig.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", conflicts_with = "local")]
     server: Option<String>,
     /// Data directory of a server on this host; the join token is read from it.
-    #[arg(long, default_value = "/var/lib/kontiki")]
+    #[arg(long, default_value = "/var/lib/kontiki", conflicts_with = "local")]
     pub(super) data_dir: PathBuf,
     /// File that contains the join token, if it is not in --data-dir.
     #[arg(long, env = "KONTIKI_TOKEN_FILE")]
@@ -113,7 +119,7 @@ impl Connection {
 
     /// The data directory in which a command creates a first server. No cluster is guessed for it.
     pub(super) fn new_server_dir(&self) -> Result<PathBuf, Failure> {
-        match (&self.local, self.api.is_given()) {
+        match (self.local_name(), self.api.is_given()) {
             (None, false) => Ok(self.data_dir.clone()),
             _ => self.local()?.map_or_else(|| self.server_dir(), |local| Ok(local.first_dir())),
         }
@@ -147,11 +153,36 @@ impl Connection {
         Ok(self.location()?.remote.is_none())
     }
 
+    /// Refuses to guess between the server on this host and another cluster that kubectl and `undelete` would use. A command
+    /// that replaces data calls this, so that a rehearsal on a copy does not hit the original.
+    pub(super) fn need_one_cluster(&self) -> Result<(), Failure> {
+        if !self.find_cluster || self.server.is_some() || !self.is_on_server()? {
+            return Ok(());
+        }
+        let own = read_key(&self.data_dir.join("server"), "pki/ca.crt");
+        let (Ok(own), Some((context, other))) = (own, current_authority(&self.api.files()?)) else {
+            return Ok(());
+        };
+        let [own, other] = [own, other]
+            .map(|pem| Vec::from_iter(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok)));
+        // During a rotation, only one of the two may have the new CA.
+        if other.iter().any(|certificate| own.contains(certificate)) {
+            return Ok(());
+        }
+        Err(Failure::new(Code::Usage, "cannot tell which cluster to change")
+            .why("this host is a server of one cluster, and the kubeconfig has the CA of another")
+            .fix(format!(
+                "add --context {} for that of the kubeconfig, or --data-dir {} for that of this host",
+                quoted(&context),
+                quoted(&self.data_dir.display().to_string())
+            )))
+    }
+
     /// The flags with which a further command for operators finds the same cluster, each after a space.
     pub(super) fn flags(&self) -> String {
-        let is_dir_given = !self.find_cluster && self.local.is_none() && !self.api.is_given();
+        let is_dir_given = !self.find_cluster && self.local_name().is_none() && !self.api.is_given();
         let flags = [
-            ("name", self.local.clone()),
+            ("name", self.local_name.clone()),
             ("server", self.server.clone()),
             ("data-dir", is_dir_given.then(|| self.data_dir.display().to_string())),
             (
@@ -184,6 +215,10 @@ impl Connection {
         location.remote.as_ref().map(|remote| remote.as_ref().map_err(Failure::clone)).transpose()
     }
 
+    fn local_name(&self) -> Option<&str> {
+        self.api.local.as_deref().or(self.local_name.as_deref())
+    }
+
     fn url(&self) -> String {
         // With --data-dir, the command works also if the configuration cannot be read.
         let settings = || own_url::settings().unwrap_or_default();
@@ -204,14 +239,14 @@ impl Connection {
             local: Some(local),
             is_of_user: false,
         };
-        if let Some(name) = &self.local {
+        if let Some(name) = self.local_name() {
             return ExistingCluster::named(name).map(of_local);
         }
         let has_server = || std::fs::read_dir(self.data_dir.join("server")).is_ok();
         if !self.api.is_given() && (!self.find_cluster || has_server()) {
             return Ok(ClusterLocation::default());
         }
-        if !self.api.is_given() && self.api.files().is_empty() {
+        if !self.api.is_given() && self.api.files()?.is_empty() {
             return Ok(ExistingCluster::usual()
                 .filter(|_| self.server.is_none())
                 .map(of_local)
@@ -226,6 +261,25 @@ impl Connection {
             is_of_user: true,
         })
     }
+}
+
+/// The name of the current context, and its CA in PEM. Unlike a client, this runs no plugin that could ask for a password.
+fn current_authority(files: &[PathBuf]) -> Option<(String, Vec<u8>)> {
+    let all = Vec::from_iter(files.iter().filter_map(|file| Kubeconfig::read_from(file).ok()));
+    let name = all.iter().find_map(|file| file.current_context.clone().filter(|name| !name.is_empty()))?;
+    let context =
+        all.iter().flat_map(|file| &file.contexts).find(|one| one.name == name)?.context.as_ref()?;
+    let cluster = all
+        .iter()
+        .flat_map(|file| &file.clusters)
+        .find(|one| one.name == context.cluster)?
+        .cluster
+        .as_ref()?;
+    let authority = match &cluster.certificate_authority_data {
+        Some(data) => STANDARD.decode(data.trim()).ok()?,
+        None => std::fs::read(cluster.certificate_authority.as_ref()?).ok()?,
+    };
+    Some((name, authority))
 }
 
 fn needs_files(remote: &Remote) -> Failure {

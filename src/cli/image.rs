@@ -121,6 +121,21 @@ impl Push {
             return Err(Failure::new(Code::Usage, format!("cannot push under the name {name:?}"))
                 .fix("write --name REPOSITORY:TAG"));
         }
+        // Other commands take the name of a local cluster in this flag.
+        let is_cluster = |name: &&String| {
+            !name.contains([':', '/']) && kontiki_local::ExistingCluster::named(name).is_ok()
+        };
+        if self.common.api.local.is_none()
+            && let Some(name) = self.name.as_ref().filter(is_cluster)
+        {
+            return Err(Failure::new(
+                Code::Usage,
+                format!("--name names the image, but {name} is a local cluster"),
+            )
+            .fix(format!(
+                "select the cluster with --local {name}, or name the image with --name {name}:latest"
+            )));
+        }
         let (scope, mut pushed) = (self.common.connect(self.all_namespaces)?, Vec::new());
         let ended = run(Box::pin(async {
             // An export can take minutes, so a cluster that cannot take images is noticed first. A user may push

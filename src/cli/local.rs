@@ -87,7 +87,7 @@ pub(super) enum Node {
         #[arg(long, value_enum, default_value_t = kontiki_local::NewRole::Agent)]
         role: kontiki_local::NewRole,
         /// The cluster's name.
-        #[arg(long, default_value = DEFAULT_NAME)]
+        #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
         name: String,
         /// Seconds to wait until the node is Ready.
         #[arg(long, default_value_t = 60)]
@@ -114,13 +114,13 @@ pub(super) enum Image {
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
         /// The cluster's name.
-        #[arg(long, default_value = DEFAULT_NAME)]
+        #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
         name: String,
     },
     /// List the images that the hosts of a cluster have.
     List {
         /// The cluster's name.
-        #[arg(long, default_value = DEFAULT_NAME)]
+        #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
         name: String,
         /// Output format.
         #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -136,7 +136,7 @@ pub(super) enum Port {
         #[arg(required = true, value_name = "HOST_PORT:[NAMESPACE/]SERVICE[:PORT]")]
         ports: Vec<Published>,
         /// The cluster's name.
-        #[arg(long, default_value = DEFAULT_NAME)]
+        #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
         name: String,
     },
     /// Close published ports.
@@ -145,7 +145,7 @@ pub(super) enum Port {
         #[arg(required = true, value_name = "HOST_PORT")]
         ports: Vec<u16>,
         /// The cluster's name.
-        #[arg(long, default_value = DEFAULT_NAME)]
+        #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
         name: String,
     },
 }

@@ -92,6 +92,9 @@ fn object(text: &str) -> Result<(String, String), &'static str> {
 
 impl Restore {
     pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
+        if !self.cluster {
+            self.connection.need_one_cluster()?;
+        }
         match (&self.from, &self.keys) {
             (Some(from), Some(keys)) => self.print(self.whole(from, keys)?),
             _ if self.volumes => run(self.with_data(progress)),

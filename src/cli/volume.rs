@@ -144,6 +144,7 @@ impl Request {
         (node, mut claims): (Option<String>, BTreeMap<String, Vec<String>>),
         progress: &Progress,
     ) -> Result<(), Failure> {
+        self.common.connection.need_one_cluster()?;
         let session = Session::begin(&self.common.connection, progress).await?;
         if let Some(name) = &node {
             let objects = session.read(&[NODES, VOLUMES, CLAIMS], "").await?;

@@ -21,7 +21,7 @@ pub struct Logs {
     #[arg(default_value = "server-0")]
     host: String,
     /// The cluster's name.
-    #[arg(long, default_value = DEFAULT_NAME)]
+    #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
     name: String,
     /// Continue to print new lines until Ctrl-C.
     #[arg(short, long)]

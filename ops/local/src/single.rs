@@ -27,7 +27,7 @@ pub struct OneHost {
     /// The host, for example server-1.
     host: String,
     /// The cluster's name.
-    #[arg(long, default_value = DEFAULT_NAME)]
+    #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
     name: String,
 }
 

@@ -28,7 +28,7 @@ pub(super) struct KubeconfigArgs {
 
 impl KubeconfigArgs {
     pub(super) fn print(&self) -> Result<(), Failure> {
-        let [path] = &self.api.files()[..] else {
+        let [path] = &self.api.files()?[..] else {
             return Err(Failure::new(Code::Usage, "cannot tell which kubeconfig to print")
                 .fix("name the file that `kontiki dev` writes with --kubeconfig FILE"));
         };

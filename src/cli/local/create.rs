@@ -56,7 +56,7 @@ impl CreateFlags {
         usage(&cluster)?;
         writeln!(
             std::io::stderr(),
-            "! pass --name {name} to commands of kontiki: on a server, restore, backup, volume and secrets ignore KUBECONFIG"
+            "! pass --local {name} to commands of kontiki: on a server, some use that server instead of KUBECONFIG"
         )
         .step("cannot write to stderr")
     }

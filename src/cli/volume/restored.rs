@@ -45,6 +45,6 @@ pub(in crate::cli) async fn follow_restore(
     }
     step.failed();
     Err(Failure::new(Code::TimedOut, "the copy runs, but not all volumes have their data").why(why).fix(
-        format!("remove that obstacle, and follow the restore with: kontiki volume wait --name {cluster}"),
+        format!("remove that obstacle, and follow the restore with: kontiki volume wait --local {cluster}"),
     ))
 }

@@ -22,7 +22,7 @@ before=$(contents)
 
 create=("$KONTIKI" local create "$copy" --offline --from "$backups" --keys keys --image "$CACHE/images/busybox.tar")
 "${create[@]}" >/dev/null 2>report
-shows '*cache in default starts without its data*default/data is restored on server-0*pass --name *' cat report
+shows '*cache in default starts without its data*default/data is restored on server-0*pass --local *' cat report
 shows '*exists*never replaces*' ends 7 "${create[@]}"
 shows 'rope' of_copy exec shop -- cat /data/orders
 shows '0' of_copy exec shop -- sh -c 'ls /cache | wc -l'
@@ -30,6 +30,18 @@ web=$(field service/web .spec.clusterIP)
 shows "*$web*" of_copy exec shop -- nslookup web.default.svc.cluster.local
 shows 'web' of_copy exec shop -- timeout 2 wget -qO- "$web"
 shows 'gone' sh -c "test -e '${FOLDER%/*}/$copy/server-0/server/restored.json' || echo gone"
+
+# One flag selects the copy. A command that replaces data does not guess between the copy and the server on its host.
+shows '*copy-of*cluster*' "$KONTIKI" config get --local "$copy"
+shows '*data*' ends 0 "$KONTIKI" volume list --local "$copy"
+shows "*--local $copy*" ends 2 "$KONTIKI" image push --name "$copy" busybox:1.36
+echo "data-dir: $FOLDER/server-0" >original.yaml
+on_original() { KONTIKI_CONFIG=$FOLDER/original.yaml on server-0 "$KONTIKI" "$@"; }
+for words in 'restore -n default --at latest' 'volume recover --from-node server-0'; do
+    # shellcheck disable=SC2086
+    KUBECONFIG=${FOLDER%/*}/$copy/kubeconfig shows '*cannot tell which cluster*--data-dir*' ends 2 on_original $words
+done
+shows '*nothing was changed*' ends 0 on_original restore -n default --at latest --dry-run
 
 # The way out of the copy is simulated by a further address in the namespace of its switch.
 switch=kontiki-$copy
