@@ -2,7 +2,7 @@
 //! the identity of its host. All functions block.
 //!
 //! Objects cannot grow, so an archive is a folder of parts that are named by their offsets. Each part begins with a frame and
-//! is written once: a bucket with versions would keep every copy.
+//! is written once: a bucket with versions would keep every copy. An archive that was copied from a directory is one object.
 
 mod route;
 
@@ -25,6 +25,7 @@ use tokio::runtime::Runtime;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use crate::download::Download;
+use crate::parts::{Parts, part_name};
 
 const SCHEMES: [&str; 3] = ["s3", "gs", "az"];
 /// Number of parts that are fetched ahead of the reader.
@@ -161,19 +162,14 @@ impl Bucket {
     /// Reads the parts of an archive as one file, or only the last one. It fails where one is missing. Also returns the offset
     /// at which the reader begins.
     pub(crate) fn open_parts(&self, prefix: &Name, is_last_only: bool) -> io::Result<(u64, Box<dyn Read>)> {
-        let (mut offsets, mut end, mut gap) = (Vec::new(), 0, None);
-        for (name, size) in self.sizes(prefix)? {
-            if name != part_name(end) {
-                let missing = format!("its part {} is missing", part_name(end));
-                gap = Some(Err(io::Error::new(io::ErrorKind::InvalidData, missing)));
-                break;
-            }
-            offsets.push(end);
-            end += size;
+        let sizes = self.sizes(prefix)?;
+        if sizes.is_empty() {
+            return match self.open(prefix) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((0, Box::new(io::empty()))),
+                whole => Ok((0, whole?)),
+            };
         }
-        if is_last_only {
-            offsets.drain(..offsets.len().saturating_sub(1));
-        }
+        let Parts { offsets, gap } = Parts::of(sizes, is_last_only);
         let (first, store, prefix) =
             (offsets.first().copied().unwrap_or(0), self.store.clone(), prefix.clone());
         let fetch = move |offset: u64| {
@@ -182,7 +178,7 @@ impl Bucket {
         };
         let parts = futures::stream::iter(offsets).map(fetch).buffered(AHEAD);
         let parts = parts.map_ok(|pieces| Bytes::from(pieces.concat())).map_err(failed);
-        Ok((first, self.reader(parts.chain(futures::stream::iter(gap)).boxed())))
+        Ok((first, self.reader(parts.chain(futures::stream::iter(gap.map(Err))).boxed())))
     }
 
     fn reader(&self, bytes: BoxStream<'static, io::Result<Bytes>>) -> Box<dyn Read> {
@@ -265,10 +261,6 @@ fn s3(builder: aws::AmazonS3Builder, silence: &str) -> object_store::Result<aws:
 
 fn retry() -> RetryConfig {
     RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRYING_MAX, ..RetryConfig::default() }
-}
-
-fn part_name(offset: u64) -> String {
-    format!("{offset:016}")
 }
 
 impl Tail {

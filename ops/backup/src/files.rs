@@ -40,6 +40,9 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read>> {
 pub fn open_archive(path: &Path, is_end_only: bool) -> io::Result<(u64, Box<dyn Read>)> {
     match Bucket::of(path)? {
         Some((bucket, prefix)) => bucket.open_parts(&prefix, is_end_only),
+        None if machine::path(path)?.is_dir() => {
+            crate::parts::open_folder(&machine::path(path)?, is_end_only)
+        }
         None => Ok((0, open(path)?)),
     }
 }
@@ -76,8 +79,12 @@ pub(crate) fn write(path: &Path, content: Content<'_>) -> io::Result<u64> {
 
 /// Removes a file or an archive, if it exists.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    let removed = Bucket::of(path)?
-        .map_or_else(|| fs::remove_file(machine::path(path)?), |(bucket, name)| bucket.remove(&name));
+    let is_archive = path.extension().is_some_and(|end| end == "archive");
+    let removed = match Bucket::of(path)? {
+        Some((bucket, name)) => bucket.remove(&name),
+        None if is_archive && machine::path(path)?.is_dir() => fs::remove_dir_all(machine::path(path)?),
+        None => fs::remove_file(machine::path(path)?),
+    };
     removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
@@ -94,9 +101,12 @@ impl Archive {
         Ok(archive)
     }
 
-    /// Continues an archive after this many bytes.
+    /// Continues an archive after this many bytes. It fails for one that was copied between a directory and a bucket.
     pub(crate) fn resume(path: &Path, length: u64) -> io::Result<Self> {
         if let Some((bucket, prefix)) = Bucket::of(path)? {
+            if length > 0 && bucket.names(&prefix)?.is_empty() {
+                return Err(io::Error::other("the archive is one object, which cannot grow"));
+            }
             return Ok(Self::Parts(Tail::new(bucket, prefix, length)));
         }
         File::options().write(true).open(machine::path(path)?)?.set_len(length)?;

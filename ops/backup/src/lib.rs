@@ -2,7 +2,7 @@
 //!
 //! | Modules | Responsibility |
 //! |---|---|
-//! | `folder`, `files`, `bucket` | read and write the files of backups, in a directory or an object store |
+//! | `folder`, `files`, `bucket`, `parts` | read and write the files of backups, in a directory or an object store |
 //! | `tree` | the same for the folders with the data of volumes |
 //! | `moment`, `history` | parse `--at`, and find the backup that contains this state |
 //! | `schedule`, `writer`, `pruning` | write the scheduled backups of a server with their archives, and remove old ones |
@@ -18,6 +18,7 @@ pub mod files;
 pub mod folder;
 pub mod history;
 pub mod moment;
+mod parts;
 mod pruning;
 pub mod request;
 pub mod schedule;

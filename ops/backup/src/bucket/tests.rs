@@ -101,6 +101,20 @@ fn each_part_of_an_archive_is_written_once_and_a_missing_one_is_noticed() {
     }
 }
 
+/// Such an archive was taken for an empty one, and a restore silently lost all writes after the snapshot.
+#[test]
+fn an_archive_from_a_directory_is_read_in_a_bucket() {
+    let store = Arc::new(InMemory::new());
+    let bucket = Bucket::new(store.clone(), store).unwrap();
+    bucket.put(&"copied".into(), CONTENT).unwrap();
+    for (name, is_last_only, content) in
+        [("copied", false, CONTENT), ("copied", true, CONTENT), ("new", true, b"")]
+    {
+        let (offset, file) = bucket.open_parts(&name.into(), is_last_only).unwrap();
+        assert_eq!((offset, read(file).unwrap()), (0, content.to_vec()));
+    }
+}
+
 #[test]
 fn a_url_has_a_known_scheme_and_a_bucket() {
     for (url, is_valid) in [
