@@ -45,6 +45,9 @@ pub struct Completed {
     pub destination: String,
     /// The server that wrote it. A directory is one of its host.
     pub server: String,
+    /// The id of that server, which also its backups of the objects have. Earlier versions write none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub server_id: String,
     /// Whether the backup would be lost together with the host of the volume.
     pub is_on_same_host: bool,
     /// How long the pods were paused.

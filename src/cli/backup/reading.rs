@@ -4,10 +4,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use command::failure::{Code, Failure};
+use api_objects::volume_backups::Completed;
+use command::failure::{Code, Failure, Step as _};
 use command::progress::Progress;
 use jiff::Timestamp;
 use json_tree::json;
+use kontiki_backup::folder::{self, Backup};
+use kontiki_backup::schedule::Schedule;
 use kontiki_cluster::keys::file::KeyFile;
 use kontiki_volumes::backups::{self, Checked, Destination, Kind, Password, Repository};
 use kontiki_volumes::inventory::{State, VOLUMES, Volume};
@@ -132,32 +135,48 @@ impl VolumeBackups<'_> {
                 }
             }
         }
-        let absent = self.absent(&state, &checked);
+        let absent = self.absent(&state, &repositories, password.as_ref()).await;
         match failures.into_iter().next() {
             Some(failure) => Err(failure),
             None => Ok((json!(checked), described(&checked) + &absent?)),
         }
     }
 
-    /// Names the volumes that have a recorded backup and none here. Another server may have it, unless this is the bucket that
-    /// it was written to.
-    fn absent(&self, state: &State, checked: &[Checked]) -> Result<String, Failure> {
+    /// Fails if the last backup that a volume records belongs here and is missing. Names those that are in another place.
+    async fn absent(
+        &self,
+        state: &State,
+        repositories: &[Repository],
+        password: Option<&Password>,
+    ) -> Result<String, Failure> {
+        let dir = self.dir.to_owned();
+        let listing = tokio::task::spawn_blocking(move || folder::list(&dir));
+        let mut of_objects = listing.await.step("cannot list the backups")??;
+        of_objects.retain(|backup| backup.cluster == folder::cluster_of(state));
+        let scheduled = Schedule::of(state).ok().flatten().map(|schedule| schedule.directory);
         let mut text = String::new();
         for volume in Volume::all(state) {
-            let is_here = checked.iter().any(|one| one.volume == volume.name);
-            let Some(last) = volume.status().last.filter(|_| !is_here) else { continue };
+            let Some(last) = volume.status().last else { continue };
+            let repository = repositories.iter().find(|one| one.volume == volume.name);
             let (label, place) = (volume.label(), &last.destination);
-            if backups::is_shared(self.dir) && Path::new(place) == self.dir {
-                return Err(Failure::new(Code::Damaged, format!("the backups of {label} are missing"))
-                    .why(format!(
-                        "{place}/volumes/{} has none, although one was written at {:.0}",
-                        volume.name, last.time
-                    ))
-                    .fix(format!(
-                        "check the lifecycle rules of the bucket, and run: kontiki backup create {place}"
-                    )));
+            if !belongs_to(&last, self.dir, scheduled.as_deref(), &of_objects) {
+                text.extend(repository.is_none().then(|| {
+                    format!("\nnot checked: {label}, which server {} has backed up to {place}", last.server)
+                }));
+                continue;
             }
-            text += &format!("\nnot checked: {label}, which server {} has backed up to {place}", last.server);
+            // Without the password, the times of the snapshots are unknown.
+            if let Some(repository) = repository
+                && opened(repository, password)
+                    .await
+                    .ok()
+                    .is_none_or(|all| all.iter().any(|one| one.time >= last.time))
+            {
+                continue;
+            }
+            return Err(Failure::new(Code::Damaged, format!("the backups of {label} are missing"))
+                .why(format!("{}/volumes/{} lacks the one that was written at {:.0}", self.dir.display(), volume.name, last.time))
+                .fix(format!("complete the copy; or find out what removes files, such as a lifecycle rule, and run: kontiki backup create {place}")));
         }
         Ok(text)
     }
@@ -181,6 +200,16 @@ impl VolumeBackups<'_> {
         let client = self.connection.client().ok()?;
         tokio::time::timeout(PASSWORD_WAIT_MAX, Password::read(&client)).await.ok()?.ok()?
     }
+}
+
+/// Whether the backup of a volume was written to `dir`, or to the place of which `dir` is a copy. `of_objects` are the backups
+/// in `dir`. They tell whether it is from the schedule, and from which servers, each of which has a directory of that name.
+fn belongs_to(last: &Completed, dir: &Path, scheduled: Option<&Path>, of_objects: &[Backup]) -> bool {
+    let place = Path::new(&last.destination);
+    let is_copy = scheduled == Some(place) && of_objects.iter().any(|backup| backup.scheduled);
+    let has_server =
+        backups::is_shared(place) || of_objects.iter().any(|backup| backup.server == last.server_id);
+    (place == dir || is_copy) && has_server
 }
 
 async fn opened(repository: &Repository, password: Option<&Password>) -> Result<Vec<Snapshot>, Failure> {
@@ -227,4 +256,31 @@ fn described(checked: &[Checked]) -> String {
 
 fn claim_of(snapshot: &Snapshot) -> String {
     ["namespace", "claim"].map(|name| backups::tag(snapshot, name).unwrap_or("-")).join("/")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_and_its_copies_must_have_the_volumes_that_their_server_wrote() {
+        for (written_to, server, dir, is_scheduled, expected) in [
+            ("/b", "1", "/b", false, true),
+            ("/b", "2", "/b", true, false),
+            ("/b", "1", "s3://copy", true, true),
+            ("/b", "1", "/manual", false, false),
+            ("s3://b", "2", "s3://b", true, true),
+            ("s3://b", "2", "/copy", true, true),
+        ] {
+            let last = json!({
+                "time": Timestamp::UNIX_EPOCH, "destination": written_to, "server": "name", "serverId": server,
+                "isOnSameHost": false, "pauseMs": 0, "bytes": 0,
+            });
+            let last = json_tree::from_value(last).expect("a backup");
+            let mut backup = Backup::default();
+            (backup.server, backup.scheduled) = ("1".to_owned(), is_scheduled);
+            let found = belongs_to(&last, dir.as_ref(), Some(written_to.as_ref()), &[backup]);
+            assert_eq!(found, expected, "{written_to} {server} {dir}");
+        }
+    }
 }

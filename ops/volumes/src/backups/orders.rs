@@ -247,6 +247,7 @@ async fn record(
             time: snapshot.time,
             destination: destination.display().to_string(),
             server: own.name.clone(),
+            server_id: own.id.clone(),
             is_on_same_host,
             pause_ms: outcome.pause_ms,
             bytes: snapshot.bytes,

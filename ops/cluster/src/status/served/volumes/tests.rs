@@ -43,7 +43,15 @@ fn backed_up(
 ) -> Volumes<'static> {
     let time = NOW - SignedDuration::from_mins(minutes);
     let (destination, server) = ("/backups".to_owned(), "s".to_owned());
-    let last = Some(Completed { time, destination, server, is_on_same_host, pause_ms: 1, bytes: 1 });
+    let last = Some(Completed {
+        time,
+        destination,
+        server,
+        server_id: String::new(),
+        is_on_same_host,
+        pause_ms: 1,
+        bytes: 1,
+    });
     let status = json!(Status { last, failure: failure.map(str::to_owned) });
     all.bound[0]["metadata"]["annotations"][STATUS] = status.to_string().into();
     all
