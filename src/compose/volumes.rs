@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use kontiki_cluster::client;
-use kontiki_volumes::{Context, backups, operations};
+use kontiki_volumes::{Context, Filters, backups, operations};
 use runtime::panics::restarting;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +30,9 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &Cancell
     );
     tasks.spawn(stop.clone().run_until_cancelled_owned(backups::run(context.clone())).map(drop));
     let dir = keys.dir.clone();
-    let start = move |stop| operations::run(context.clone(), dir.clone(), stop);
+    let explainer =
+        config.scheduler.as_ref().map(|scheduler| scheduler.explainer.clone()).unwrap_or_default();
+    let filters: Arc<Filters<'static>> = Arc::new(move |pods, arriving| explainer.rejections(pods, arriving));
+    let start = move |stop| operations::run(context.clone(), filters.clone(), dir.clone(), stop);
     tasks.spawn(restarting("volume-operations", stop.clone(), start).map(drop));
 }

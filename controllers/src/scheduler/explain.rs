@@ -1,5 +1,6 @@
 //! Reports the reason against each node for a pod. It runs the filters of one cycle on request, and changes nothing.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use json_tree::{Value, json};
@@ -9,6 +10,7 @@ use super::attempt::Attempt;
 use super::filter::untolerated;
 use super::memo::Class;
 use super::plugin::Plugin;
+use super::relocation::Relocation;
 use super::snapshot::Snapshot;
 use super::view::Pod;
 use super::{Scheduler, State, with_memo};
@@ -23,8 +25,7 @@ pub struct Explainer(Arc<Mutex<Weak<Scheduler>>>);
 impl Explainer {
     /// Returns `nodes`, or a `message` that holds for all of them. `None` while no scheduler runs. It blocks for one cycle.
     pub fn explain(&self, namespace: &str, name: &str) -> Option<Value> {
-        let scheduler = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
-        let scheduler = scheduler.filter(|scheduler| !scheduler.cancel.is_cancelled())?;
+        let scheduler = self.running()?;
         let pod = scheduler.pods.get(&Key::new(namespace.to_owned(), name.to_owned()));
         let Some(pod) = pod.filter(|pod| scheduler.is_schedulable(pod)) else {
             return Some(for_all("the pod is not in the queue of this scheduler"));
@@ -37,6 +38,33 @@ impl Explainer {
         let report =
             with_memo(&pod, memo, |memo| by_node(&pod, memo.class(&pod, profile, snapshot), snapshot));
         Some(report.unwrap_or_else(|why| for_all(&why)))
+    }
+
+    /// The reason against each node that could not take the successors of these pods together, apart from their volumes.
+    /// `arriving` are other pods that will be on the given nodes by then. Nothing is known about the pods of other schedulers.
+    pub fn rejections(&self, pods: &[Key], arriving: &BTreeMap<Key, String>) -> BTreeMap<String, String> {
+        let mut all = BTreeMap::new();
+        let Some(scheduler) = self.running() else { return all };
+        let others = arriving.iter().filter(|(key, _)| !pods.contains(key));
+        let relocation = Relocation {
+            pods: pods.iter().filter_map(|key| scheduler.pods.get(key)).collect(),
+            arriving: others
+                .filter_map(|(key, node)| Some((scheduler.pods.get(key)?, node.clone())))
+                .collect(),
+        };
+        for (index, pod) in relocation.pods.iter().enumerate() {
+            let Some((profile, _)) = scheduler.profile(pod) else { continue };
+            let State { memo, snapshot, .. } = &mut *scheduler.lock();
+            all.extend(
+                with_memo(pod, memo, |_| relocation.rejections(index, profile, snapshot)).unwrap_or_default(),
+            );
+        }
+        all
+    }
+
+    fn running(&self) -> Option<Arc<Scheduler>> {
+        let scheduler = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        scheduler.filter(|scheduler| !scheduler.cancel.is_cancelled())
     }
 
     pub(super) fn attach(&self, scheduler: &Arc<Scheduler>) {

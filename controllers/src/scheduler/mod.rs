@@ -34,6 +34,7 @@ mod preempt;
 mod preferences;
 mod profile;
 mod queue;
+mod relocation;
 mod request;
 mod reserve;
 mod rules;

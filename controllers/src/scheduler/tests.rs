@@ -4,6 +4,7 @@ mod devices;
 mod faults;
 mod limits;
 mod profiles;
+mod relocation;
 mod rules;
 mod scores;
 mod sharing;

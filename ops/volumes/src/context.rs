@@ -1,5 +1,6 @@
 //! What the tasks of this crate know about the server that runs them, and about the other servers.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use access::seal::Keyring;
@@ -17,6 +18,11 @@ use crate::turns::Turns;
 
 /// Tells whether another server has answered this one lately.
 pub type Liveness = Arc<dyn Fn(MemberId) -> bool + Send + Sync>;
+
+/// Asks the scheduler about the successors of some pods, given the new nodes of others. It returns the reason against each node
+/// that does not fit, and nothing if no scheduler runs in this server.
+pub type Filters<'a> =
+    dyn Fn(&[runtime::Key], &BTreeMap<runtime::Key, String>) -> BTreeMap<String, String> + Send + Sync + 'a;
 
 /// One server with its store and its API. Clones share everything.
 #[derive(Clone)]

@@ -15,4 +15,4 @@ pub mod nodes;
 pub mod operations;
 mod turns;
 
-pub use context::{Context, Liveness, Server};
+pub use context::{Context, Filters, Liveness, Server};

@@ -55,6 +55,11 @@ kubectl uncordon server-0 >/dev/null
 user pinned data-db-0 'nodeName: agent-0'
 once '*the pod pinned has the nodeName agent-0*' 7 volume move data-db-0
 remove pod pinned
+pod rival '' 'nodeName: server-0, affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution:
+    [{topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: db}}}]}}'
+runs rival
+once '*server-0: the scheduler rejects it for the pod db-0*anti-affinity*' 7 volume move data-db-0
+remove pod rival
 once '*no such claim: default/none*' 6 volume move none
 once '*the node agent-0 is Ready*' 7 volume recover --from-node agent-0
 shows "$uid" field pod/db-0 .metadata.uid

@@ -195,8 +195,8 @@ impl Dispatcher {
             let known = self.known.get_mut(&operation.id)?;
             known.decided = Some(Instant::now());
             let (copy, unchanged) = (&format!("{:016x}", environment.random()), known.since.elapsed());
-            let is_enabled = environment.is_enabled();
-            let inputs = admission::Inputs { now, own, servers: &servers, is_enabled, operations: all, copy, unchanged };
+            let (is_enabled, filters) = (environment.is_enabled(), environment.filters());
+            let inputs = admission::Inputs { now, own, servers: &servers, is_enabled, operations: all, copy, unchanged, filters };
             let record = admission::next(objects, operation, &inputs)?;
             tracing::info!(id = operation.id, kind = ?record.kind, phase = ?record.phase, note = record.message, "operation on volumes");
             Some(operation.write(record, now))

@@ -11,7 +11,7 @@ use volume_data::orders::{Order, Outcome, Snapshot, Target};
 use super::objects::{Objects, Write};
 use super::plan::pods::Deletion;
 use crate::backups::{OnProgress, Source};
-use crate::context::Server;
+use crate::context::{Filters, Server};
 use crate::nodes::{Receiver, Sender};
 
 pub(super) type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
@@ -26,6 +26,7 @@ pub(super) trait Environment: Send + Sync {
     fn is_store_full(&self) -> bool;
     fn now(&self) -> Timestamp;
     fn random(&self) -> u64;
+    fn filters(&self) -> &Filters<'static>;
 
     /// The objects as this server has them, which may be outdated. Every write therefore requires what it has read.
     fn objects(&self) -> Box<dyn Objects>;

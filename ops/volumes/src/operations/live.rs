@@ -24,7 +24,7 @@ use super::objects::{self, CONFIG_MAPS, Change, Objects, Write};
 use super::plan::pods::Deletion;
 use super::record::NAMESPACE;
 use crate::backups::{self, OnProgress, Source};
-use crate::context::{Context, Server};
+use crate::context::{Context, Filters, Server};
 use crate::inventory::{State, Volume};
 use crate::nodes::{self, Receiver, Sender};
 
@@ -34,12 +34,13 @@ const REQUEST_MAX: Duration = Duration::from_secs(8);
 
 pub(super) struct Live {
     pub(super) context: Context,
+    filters: Arc<Filters<'static>>,
     random: Arc<dyn Random>,
 }
 
 impl Live {
-    pub(super) fn new(context: Context) -> Self {
-        Self { context, random: Seams::system().random }
+    pub(super) fn new(context: Context, filters: Arc<Filters<'static>>) -> Self {
+        Self { context, filters, random: Seams::system().random }
     }
 
     /// Reports each change of a record or of the leadership.
@@ -131,6 +132,10 @@ impl Environment for Live {
 
     fn random(&self) -> u64 {
         self.random.next()
+    }
+
+    fn filters(&self) -> &Filters<'static> {
+        &*self.filters
     }
 
     fn objects(&self) -> Box<dyn Objects> {

@@ -18,7 +18,7 @@ use volume_data::orders::{Message, Order, Outcome, Progress, Snapshot, Target};
 
 use super::world::{BACKED_UP, Bug, Condition, Held, SERVERS, Shared};
 use crate::backups::{OnProgress, Source};
-use crate::context::Server;
+use crate::context::{Filters, Server};
 use crate::nodes::{self, Receiver, Sender};
 use crate::operations::environment::{Environment, Reply};
 use crate::operations::objects::{self, Listed, Objects, PODS, VOLUMES, Write};
@@ -109,6 +109,10 @@ impl Environment for ModelServer {
 
     fn random(&self) -> u64 {
         self.shared.world().below(u64::MAX)
+    }
+
+    fn filters(&self) -> &Filters<'static> {
+        &|_, _| Default::default()
     }
 
     fn objects(&self) -> Box<dyn Objects> {

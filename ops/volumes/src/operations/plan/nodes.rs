@@ -90,13 +90,20 @@ impl<'a> Nodes<'a> {
     }
 
     /// The node that fits and has the most room. The error says why the nodes do not fit.
-    pub(super) fn choose(self, needs: &Needs<'_>, taken: &Taken) -> Result<Node, String> {
+    pub(super) fn choose(
+        self,
+        needs: &Needs<'_>,
+        taken: &Taken,
+        rejected: &BTreeMap<String, String>,
+    ) -> Result<Node, String> {
         let (mut fitting, mut reasons) = (Vec::new(), Vec::new());
         for node in
             self.all().into_iter().filter(|node| !needs.excluded.iter().any(|host| host == node.host()))
         {
             let is_cordoned = bool_at(&node.object, "spec.unschedulable") == Some(true);
-            match is_cordoned.then(|| "it is cordoned".to_owned()).or_else(|| node.obstacle(needs, taken)) {
+            let obstacle =
+                is_cordoned.then(|| "it is cordoned".to_owned()).or_else(|| node.obstacle(needs, taken));
+            match obstacle.or_else(|| rejected.get(node.name()).cloned()) {
                 Some(reason) => reasons.push(format!("{}: {reason}", node.name())),
                 None => fitting.push(node),
             }

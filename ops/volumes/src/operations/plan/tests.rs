@@ -13,7 +13,7 @@ use volume_data::orders::{Progress, Snapshot};
 use super::attempt::{Orders, Step};
 use super::nodes::OUT_OF_SERVICE;
 use super::{admission, attempt, automatic, cleanup, offers, pods};
-use crate::context::Server;
+use crate::context::{Filters, Server};
 use crate::operations::fixtures::{self, SHOP};
 use crate::operations::objects::{
     CLAIMS, CLASSES, CONFIG_MAPS, Change, Listed, NODES, Objects, PODS, VOLUMES,
@@ -67,7 +67,14 @@ fn operation(id: &str, mut request: Value) -> Operation {
 fn admit(objects: &Listed, request: &Value, operations: &[Operation]) -> Option<Record> {
     let servers = &[Server { id: "1".to_owned(), is_live: true, ..Server::default() }];
     let (now, own, unchanged) = (NOW, "1", Duration::ZERO);
-    let inputs = admission::Inputs { now, own, servers, is_enabled: true, operations, copy: "c", unchanged };
+    // The scheduler rejects the nodes that are marked so, and those to which another pod is on its way.
+    let filters: &Filters<'_> = &|_, arriving| {
+        let marked = objects.list(NODES, "", "").into_iter().filter(|node| node["rejected"] == true);
+        let names = marked.map(|node| node["metadata"]["name"].as_str().unwrap().to_owned());
+        names.chain(arriving.values().cloned()).map(|name| (name, "no CPU".to_owned())).collect()
+    };
+    let inputs =
+        admission::Inputs { now, own, servers, is_enabled: true, operations, copy: "c", unchanged, filters };
     admission::next(objects, &operation("x", request.clone()), &inputs)
 }
 
@@ -124,6 +131,26 @@ fn a_move_takes_all_volumes_of_a_pod_to_a_node_where_it_can_run() {
     ] {
         check(request, changes.clone(), "Failed []");
         check(request, changes, reason);
+    }
+}
+
+#[test]
+fn the_scheduler_can_refuse_only_a_move_without_a_chosen_node() {
+    let rejected = json!({"nodes/n": {"rejected": true}});
+    check(&json!({"kind": "move"}), rejected.clone(), "Failed [] no node can take shop/a, shop/b: n: no CPU");
+    let forced = admit(&cluster(&rejected), &json!({"kind": "move", "to": "n"}), &[]).unwrap();
+    assert_eq!(forced.warnings, ["the pods may stay Pending on the node n: no CPU"]);
+    let lost = json!({"nodes/n": {"rejected": true}, "nodes/m": ready("Unknown")});
+    check(&json!({"kind": "recover", "lost": "m"}), lost, "Copying a>n");
+
+    let mut objects = cluster(&json!({}));
+    objects.insert(NODES, fixtures::node("o"));
+    objects.insert(PODS, fixtures::pod("peer", "z"));
+    for (taken, free) in [("n", "o"), ("o", "n")] {
+        let claims = json!([{"name": "z", "to": {"node": taken, "host": taken}}]);
+        let other = operation("y", json!({"kind": "move", "phase": "copying", "claims": claims}));
+        let record = admit(&objects, &json!({"kind": "move"}), &[other]).unwrap();
+        assert_eq!(record.claims[0].to.as_ref().unwrap().node, free);
     }
 }
 
