@@ -20,9 +20,11 @@ use crate::context::{Filters, Server};
 use crate::operations::objects::{self, CLAIMS, Objects, VOLUMES};
 use crate::operations::record::{Claim, Kind, Location, Operation, Phase, Record};
 
-/// Attempts at a time in a cluster. Backups and clones have as many of their own, so that they delay no recovery. A node runs a
+/// Attempts that copy at a time in a cluster. Backups and clones have as many of their own, so that they delay no recovery. A node runs a
 /// worker for each volume of an attempt.
 const RUNNING_MAX: usize = 2;
+/// Moves that wait for their pods at a time. Unlike the other kinds, they keep their workers for the last pass.
+const STOPPING_MOVES_MAX: usize = 16;
 /// The volumes that a node receives at a time. Those of a move must all be received together.
 const MOVED_MAX: usize = 16;
 /// How long a live server may take to list its backups.
@@ -91,12 +93,16 @@ pub(crate) fn next(objects: &dyn Objects, operation: &Operation, inputs: &Inputs
     }
 }
 
-/// Whether another attempt of this kind may begin.
+/// Whether another attempt of this kind may begin. One that waits for its pods has no turn, because a tenant chooses how long
+/// that takes.
 pub(crate) fn has_turn(kind: Kind, operations: &[Operation]) -> bool {
     let pool = |kind| matches!(kind, Kind::Backup | Kind::Clone).then_some(kind);
     let is_rival =
-        |other: &&Operation| other.record.phase.is_running() && pool(other.record.kind) == pool(kind);
+        |other: &&Operation| other.record.phase == Phase::Copying && pool(other.record.kind) == pool(kind);
+    let has_workers =
+        |other: &&Operation| (other.record.kind, other.record.phase) == (Kind::Move, Phase::Stopping);
     operations.iter().filter(is_rival).count() < RUNNING_MAX
+        && (kind != Kind::Move || operations.iter().filter(has_workers).count() < STOPPING_MOVES_MAX)
 }
 
 /// The volume that a claim is a clone of.

@@ -18,7 +18,7 @@ use crate::operations::fixtures::{self, SHOP};
 use crate::operations::objects::{
     CLAIMS, CLASSES, CONFIG_MAPS, Change, Listed, NODES, Objects, PODS, VOLUMES,
 };
-use crate::operations::record::{ClusterRestore, Operation, Phase, Record};
+use crate::operations::record::{ClusterRestore, Kind, Operation, Phase, Record};
 use crate::operations::restored::{self, Restored, VolumeRestore};
 
 const NOW: Timestamp = Timestamp::constant(100, 0);
@@ -198,6 +198,10 @@ fn one_operation_at_a_time_has_a_volume() {
         Some((Phase::Copying, String::new()))
     );
     assert_eq!(next(&[other("copying", "pvc-y"), other("copying", "pvc-z")]), None, "no turn is free");
+    let slow = [other("stopping", "pvc-y"), other("stopping", "pvc-z")];
+    assert_eq!(next(&slow), Some((Phase::Copying, String::new())), "pods that do not end hold up no others");
+    let moves = vec![operation("y", json!({"kind": "move", "phase": "stopping"})); 16];
+    assert_eq!([Kind::Move, Kind::Restore].map(|kind| admission::has_turn(kind, &moves)), [false, true]);
 }
 
 #[test]
