@@ -16,9 +16,9 @@ use command::process::run;
 use command::progress::Progress;
 pub(super) use ended::Ended;
 use json_tree::{Value, json};
-use kontiki_volumes::operations::claims_on;
 use kontiki_volumes::operations::objects::{CLAIMS, NODES, Objects as _, VOLUMES};
 use kontiki_volumes::operations::record::{Kind, Record};
+use kontiki_volumes::operations::{claims_on, left_on};
 pub(super) use restored::follow_restore;
 pub(super) use session::Session;
 
@@ -146,11 +146,14 @@ impl Request {
     ) -> Result<(), Failure> {
         self.common.connection.need_one_cluster()?;
         let session = Session::begin(&self.common.connection, progress).await?;
+        let mut left = Vec::new();
         if let Some(name) = &node {
             let objects = session.read(&[NODES, VOLUMES, CLAIMS], "").await?;
             let object = objects.get(NODES, "", name);
-            claims = claims_on(&objects, Some(object.as_ref().map_or(name.as_str(), hostname)));
-            if object.is_none() && claims.is_empty() {
+            let host = object.as_ref().map_or(name.as_str(), hostname);
+            claims = claims_on(&objects, Some(host));
+            left = left_on(&objects, host);
+            if object.is_none() && claims.is_empty() && left.is_empty() {
                 return Err(Failure::new(Code::NotFound, format!("no such node: {name}"))
                     .fix("see `kontiki volume list -A`"));
             }
@@ -158,14 +161,24 @@ impl Request {
         let (to, lost) = (self.to.clone(), node.filter(|_| kind == Kind::Recover));
         let request = Record { kind, to, lost, is_dry_run: self.dry_run, ..Record::default() };
         let created = session.create(session.grouped(&request, claims).await?).await?;
-        let ended = if self.no_wait { Ended::of(created) } else { session.follow(&created).await? };
-        self.common.print(&ended).and(ended.result())
+        let mut ended = if self.no_wait { Ended::of(created) } else { session.follow(&created).await? };
+        ended.notes.extend(left.iter().map(|volume| format!("! {}", volume.text)));
+        self.common.print(&ended).and(ended.result())?;
+        match left.iter().find(|volume| volume.is_lasting) {
+            Some(volume) => Err(Failure::new(Code::Degraded, "the node still has data")
+                .why(&volume.text)
+                .fix("keep the disk of the node until you have saved or deleted its volumes")),
+            None => Ok(()),
+        }
     }
 }
 
 impl Common {
     fn print(&self, ended: &Ended) -> Result<(), Failure> {
         let text = Some(ended.text()).filter(|text| !text.is_empty());
-        self.output.print(&json!({"operations": ended.json()}), text.as_deref().unwrap_or("nothing to do"))
+        self.output.print(
+            &json!({"operations": ended.json(), "notes": ended.notes}),
+            text.as_deref().unwrap_or("nothing to do"),
+        )
     }
 }

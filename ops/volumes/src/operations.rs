@@ -37,7 +37,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 pub use plan::pods::groups;
-pub use plan::volumes::claims_on;
+pub use plan::volumes::{claims_on, left_on};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 

@@ -12,11 +12,13 @@ pub(in crate::cli) struct Ended {
     operations: Vec<Operation>,
     /// The claims that were asked for, but have no built-in volume.
     pub(super) foreign: Vec<String>,
+    /// Lines about what the command has done or left without an operation.
+    pub(in crate::cli) notes: Vec<String>,
 }
 
 impl Ended {
     pub(super) fn of(operations: Vec<Operation>) -> Self {
-        Self { operations, foreign: Vec::new() }
+        Self { operations, foreign: Vec::new(), notes: Vec::new() }
     }
 
     /// The records with their ids. A saved pod is only named.
@@ -35,7 +37,11 @@ impl Ended {
         let own = self.operations.iter().flat_map(|operation| lines(operation, Timestamp::now()));
         let foreign =
             self.foreign.iter().map(|claim| format!("! {claim} has no built-in volume, and stays untouched"));
-        own.chain(foreign).map(|line| safe(&line)).collect::<Vec<_>>().join("\n")
+        own.chain(foreign)
+            .chain(self.notes.iter().cloned())
+            .map(|line| safe(&line))
+            .collect::<Vec<_>>()
+            .join("\n")
     }
 
     /// The first failure, or else whether a claim was left out.

@@ -12,7 +12,7 @@ use volume_data::orders::{Progress, Snapshot};
 
 use super::attempt::{Orders, Step};
 use super::nodes::OUT_OF_SERVICE;
-use super::{admission, attempt, automatic, cleanup, offers, pods};
+use super::{admission, attempt, automatic, cleanup, offers, pods, volumes};
 use crate::context::{Filters, Server};
 use crate::operations::fixtures::{self, SHOP};
 use crate::operations::objects::{
@@ -380,6 +380,25 @@ fn no_volume_gets_a_name_that_a_tenant_has_chosen() {
     let restore = |source: &str| json!({"kind": "restore", "claims": [{"name": "new", "source": source}]});
     check(&restore("pvc-a"), changes.clone(), "names the volume pvc-gone, which does not exist");
     check(&restore("pvc-gone"), changes, "Copying new>");
+}
+
+#[test]
+fn each_volume_of_a_node_is_either_moved_or_named() {
+    let released = |policy: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy}, "status": {"phase": "Released"}});
+    for (claim, volume, expected) in [
+        (json!({}), json!({}), None),
+        (json!({"metadata": {"ownerReferences": [{"kind": "Pod"}]}}), json!({}), Some(false)),
+        (Value::Null, released("Delete"), Some(false)),
+        (Value::Null, released("Retain"), Some(true)),
+        (Value::Null, json!({"spec": {"claimRef": null}}), Some(true)),
+        (json!({"spec": {"volumeName": null}}), json!({}), Some(true)),
+        (json!({}), json!({"spec": {"local": {"path": "/mnt/disk"}}}), Some(true)),
+    ] {
+        let objects = cluster(&json!({"persistentvolumeclaims/a": claim, "persistentvolumes/pvc-a": volume}));
+        let left = volumes::left_on(&objects, "m");
+        assert_eq!(left.first().map(|one| one.is_lasting), expected, "{claim} {volume}");
+        assert_eq!(left.len() + volumes::claims_on(&objects, Some("m"))[SHOP].len(), 2);
+    }
 }
 
 #[test]

@@ -26,6 +26,49 @@ pub fn claims_on(objects: &dyn Objects, host: Option<&str>) -> BTreeMap<String, 
     found
 }
 
+/// A volume of a host that [`claims_on`] leaves out.
+#[derive(Debug)]
+pub struct LeftBehind {
+    /// Its name, the reason, and the next step.
+    pub text: String,
+    /// Whether its data stays after a drain of the node.
+    pub is_lasting: bool,
+}
+
+/// The volumes that are tied to a host, and that no operation can take from it.
+pub fn left_on(objects: &dyn Objects, host: &str) -> Vec<LeftBehind> {
+    let left = |volume: &Value| {
+        let [namespace, name] =
+            ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
+        let (why, is_lasting) = match objects
+            .get(CLAIMS, namespace, name)
+            .filter(|claim| is_bound(claim, volume))
+        {
+            Some(claim) if is_ephemeral(&claim) => ("it is ephemeral, and ends with its pod", false),
+            _ if Place::of(volume).is_none() => {
+                ("it is no built-in volume; use the tools of its storage driver", true)
+            }
+            Some(_) => return None,
+            None if directories::goes_with_claim(volume) && str_at(volume, "status.phase") == "Released" => {
+                ("it is being deleted", false)
+            }
+            None => {
+                ("no claim is bound to it; undelete its claim or bind another, and repeat the command", true)
+            }
+        };
+        Some(LeftBehind {
+            text: format!("{VOLUMES}/{} stays on {host}: {why}", objects::name(volume)),
+            is_lasting,
+        })
+    };
+    objects
+        .list(VOLUMES, "", host)
+        .iter()
+        .filter(|volume| directories::hostname(volume) == host)
+        .filter_map(left)
+        .collect()
+}
+
 /// Whether a claim is deleted together with a pod.
 pub(super) fn is_ephemeral(claim: &Value) -> bool {
     list_at(claim, "metadata.ownerReferences").iter().any(|owner| owner["kind"] == "Pod")
