@@ -13,6 +13,8 @@ use crate::tree::{at, entries_at, str_at, strings_at};
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Annotation of a claim: the operation that restores a backup into it.
 pub const FILLED_BY: &str = "kontiki.local/filled-by";
+/// Annotation of a class that overrides its parameter [`RECOVER`], because parameters cannot be changed.
+pub const RECOVERS: &str = "kontiki.local/recover-from-backup";
 
 /// The parameters of a class, with their values.
 const PARAMETERS: [(&str, &[&str]); 2] =
@@ -72,7 +74,7 @@ pub fn ignored_parameter(class: &Value) -> Option<String> {
 
 /// Whether the volumes of a class start elsewhere from their backups when their node is out of service.
 pub fn recovers(class: &Value) -> bool {
-    class["parameters"][RECOVER] == "true"
+    annotation(class, RECOVERS).or(class["parameters"][RECOVER].as_str()) == Some("true")
 }
 
 /// The value with which volumes name a node.

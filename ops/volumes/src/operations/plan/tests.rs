@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api_objects::copies::{LOCK, Place, RECOVER, SPACE};
-use api_objects::provisioning::SELECTED_NODE;
+use api_objects::provisioning::{RECOVERS, SELECTED_NODE};
 use api_objects::tree::set;
 use api_objects::volume_backups::STATUS;
 use jiff::{SignedDuration, Timestamp};
@@ -451,6 +451,12 @@ fn a_recovery_is_automatic_only_with_the_taint_the_parameter_and_all_backups() {
         ("nodes/m", json!({"spec": node["spec"]}), "[]"),
         ("persistentvolumes/pvc-b", json!({}), "the claim b has no backup"),
         (&class, json!({}), "Nothing"),
+        (&class, json!({"metadata": {"annotations": {RECOVERS: "true"}}}), "Request"),
+        (
+            &class,
+            json!({"metadata": {"annotations": {RECOVERS: "false"}}, "parameters": {RECOVER: "true"}}),
+            "Nothing",
+        ),
     ] {
         let mut changes = all.clone();
         changes[class.as_str()] = json!({"parameters": {RECOVER: "true"}});
