@@ -212,7 +212,8 @@ impl CopyLock<'_> {
     async fn build(&self, bytes: u64, file_system: Option<&str>, stage: Stage) -> Result<(), VolumeError> {
         let format = geometry::choose(file_system, bytes, image::support(&self.directory.root))?;
         let blueprint = Blueprint { format, is_demanded: file_system.is_some(), bytes, stage };
-        let _room = self.make_room(format.map_or(0, |format| format.image_bytes(bytes))).await?;
+        let _room =
+            self.make_room(format.map_or(0, |format| format.image_bytes(blueprint.capacity()))).await?;
         self.run(move |copy| copy.build(blueprint)).await
     }
 

@@ -5,6 +5,7 @@
 //! | `image` | the file system; a copy without it is a plain directory |
 //! | `mount/data` | the files of the pods |
 //! | `mount/scratch/ID` | the files that a backup holds while they change |
+//! | `mount/ballast` | takes the headroom of a filled image, as far as the files have not needed it |
 //! | `size` | the size of the volume in bytes, as far as the image has grown |
 //! | `incomplete` | exists while a worker fills the copy |
 //! | `unserved` | exists from then on, until a pod gets the copy |
@@ -19,9 +20,10 @@ use std::path::{Path, PathBuf};
 
 use api_objects::copies::Place;
 use json_tree::Value;
+use rustix::fs::FallocateFlags;
 use values::mountinfo;
 
-use super::geometry::Format;
+use super::geometry::{Format, headroom};
 use super::image::{self, Image, MOUNT};
 use super::leases::{self, Lease};
 use super::root::VolumeRoot;
@@ -33,6 +35,9 @@ pub(super) const NEW: &str = ".new.";
 /// The prefix of a worker's scratch directory on the host's disk.
 pub(super) const HOST_SCRATCH: &str = ".scratch.";
 const SCRATCH: &str = "mount/scratch";
+const BALLAST: &str = "mount/ballast";
+/// xfs refuses a whole allocation if a part of it does not fit.
+const BALLAST_STEP: u64 = 128 << 10;
 const SIZE: &str = "size";
 const INCOMPLETE: &str = "incomplete";
 const UNSERVED: &str = "unserved";
@@ -80,6 +85,13 @@ pub struct Opened {
     /// How much may be written to `host_scratch`.
     pub host_scratch_bytes: u64,
     _lease: Lease,
+}
+
+impl Blueprint {
+    /// The size for which the image is made.
+    pub(super) fn capacity(self) -> u64 {
+        self.bytes.saturating_add(if self.stage == Stage::Incomplete { headroom(self.bytes) } else { 0 })
+    }
 }
 
 impl Drop for Opened {
@@ -160,7 +172,7 @@ impl CopyDirectory {
             fs::create_dir_all(&self.root).and_then(|()| DirBuilder::new().mode(0o700).create(&new));
         created.map_err(VolumeError::io("create", &new))?;
         if let Some(format) = blueprint.format {
-            Image::create(&new, format, blueprint.bytes)?;
+            Image::create(&new, format, blueprint.capacity())?;
         }
         let finish = || {
             let files = new.join(MOUNT).join("data");
@@ -218,6 +230,11 @@ impl CopyDirectory {
                 return Err(error);
             }
         }
+        // The new length includes no headroom.
+        let ballast = self.path().join(BALLAST);
+        if ballast.exists() {
+            fs::remove_file(&ballast).map_err(VolumeError::io("remove", &ballast))?;
+        }
         // Growing clears blocks by punching holes.
         image.allocate(length)?;
         write_size(&self.path(), bytes).map_err(VolumeError::io("write to", &self.path()))
@@ -250,10 +267,26 @@ impl CopyDirectory {
     pub(super) fn complete(&self) -> Result<(), VolumeError> {
         let complete = || {
             rustix::fs::syncfs(File::open(self.files())?)?;
+            if self.extent().is_some() {
+                self.add_ballast()?;
+            }
             fs::rename(self.path().join(INCOMPLETE), self.path().join(UNSERVED))?;
             sync(&self.path())
         };
         complete().map_err(VolumeError::io("complete", &self.path()))
+    }
+
+    /// Keeps pods out of the headroom. If they could fill it, the next copy would need more.
+    fn add_ballast(&self) -> io::Result<()> {
+        let added = File::create(self.path().join(BALLAST)).and_then(|file| {
+            let mut steps = 0..headroom(self.size()) / BALLAST_STEP;
+            let allocated = steps.try_for_each(|step| {
+                rustix::fs::fallocate(&file, FallocateFlags::empty(), step * BALLAST_STEP, BALLAST_STEP)
+            });
+            file.sync_all()?;
+            Ok(allocated?)
+        });
+        added.or_else(|error| if error.kind() == io::ErrorKind::StorageFull { Ok(()) } else { Err(error) })
     }
 
     /// Removes a copy that no pod has ever had.

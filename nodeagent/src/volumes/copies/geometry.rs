@@ -99,6 +99,14 @@ pub(super) fn sizes_within(bytes: u64) -> u64 {
     bytes / 114 * 100
 }
 
+/// The additional size of an image that gets the files of another one.
+///
+/// The files of a full volume do not fit into an equal image: they arrive in another order, and an ext4 that was enlarged has
+/// room for files where a new one has its journal.
+pub(super) fn headroom(bytes: u64) -> u64 {
+    (bytes / 32).clamp(MIB, 136 * MIB)
+}
+
 fn journal_bytes(bytes: u64) -> u64 {
     (bytes / 32 / MIB).clamp(4, 128) * MIB
 }

@@ -95,6 +95,64 @@ fn an_image_holds_its_size_and_little_more_and_grows() {
     }
 }
 
+/// Creates files until no block is left, the large ones last. Returns their sizes.
+fn fill_up(one: &Fixture) -> Vec<u64> {
+    let mut sizes = vec![8192; 300];
+    sizes.iter().enumerate().for_each(|(number, bytes)| allocate(one, &number.to_string(), *bytes).unwrap());
+    let last = File::create(one.copy.files().join("last")).unwrap();
+    let mut length = 0;
+    for step in [16 * MIB, MIB, 4096] {
+        while rustix::fs::fallocate(&last, rustix::fs::FallocateFlags::empty(), length, step).is_ok() {
+            length += step;
+        }
+    }
+    sizes.push(length);
+    sizes
+}
+
+fn allocate(one: &Fixture, name: &str, bytes: u64) -> std::io::Result<()> {
+    let file = File::create(one.copy.files().join(name))?;
+    Ok(rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?)
+}
+
+#[test]
+fn the_files_of_a_full_image_fit_into_a_new_one_that_gives_pods_no_more_room() {
+    for (old, first_mib, new, mib) in [
+        (Format::Ext4, 8, Format::Ext4, 8),
+        (Format::Ext4, 48, Format::Ext4, 48),
+        (Format::Xfs, 200, Format::Xfs, 200),
+        (Format::Xfs, 1024, Format::Xfs, 1024),
+        (Format::Ext4, 16, Format::Ext4, 900),
+        (Format::Ext4, 16, Format::Xfs, 4096),
+        (Format::Xfs, 1024, Format::Xfs, 8192),
+    ] {
+        let case = format!("{old:?} of {first_mib} MiB to {new:?} of {mib} MiB");
+        let Some(mut full) = Fixture::new(Some(old), first_mib, Stage::Served) else { continue };
+        if let Some(length) = full.copy.length_for(mib * MIB).unwrap() {
+            full.copy.allocate(length).and_then(|()| full.copy.grow(mib * MIB)).unwrap();
+        }
+        let Some(usual) = Fixture::new(Some(new), mib, Stage::Served).map(|one| one.free_mib()) else {
+            continue;
+        };
+        let most = usual.max(full.free_mib()) + mib / 500 + 1;
+        for _ in 0..2 {
+            let sizes = fill_up(&full);
+            let bytes: u64 = sizes.iter().sum();
+            assert!((mib..=most).contains(&(bytes / MIB)), "{case}: {} MiB", bytes / MIB);
+            let Some(filled) = Fixture::new(Some(new), mib, Stage::Incomplete) else { break };
+            for (number, bytes) in sizes.iter().enumerate().rev() {
+                allocate(&filled, &number.to_string(), *bytes).expect(&case);
+            }
+            filled.copy.complete().unwrap();
+            File::create(filled.copy.files().join((sizes.len() - 1).to_string()))
+                .unwrap()
+                .sync_all()
+                .unwrap();
+            full = filled;
+        }
+    }
+}
+
 #[test]
 fn a_deleted_image_keeps_only_its_files_and_is_allocated_again_when_it_returns() {
     let Some(one) = Fixture::new(Some(Format::Ext4), 100, Stage::Served) else { return };
