@@ -14,7 +14,7 @@ use kontiki_backup::moment::Moment;
 use kontiki_backup::{history, selection};
 use kontiki_cluster::data_dir;
 use kontiki_cluster::rehearsal::{ClusterCopy, Original, VolumeData};
-use kontiki_volumes::backups::{Destination, Password};
+use kontiki_volumes::backups::{Destination, Password, keep_named};
 use kontiki_volumes::inventory::{State, Volume};
 use kontiki_volumes::operations::restored::{Restored, VolumeRestore};
 
@@ -48,6 +48,7 @@ pub(super) struct Source {
     keyring: Option<access::seal::Keyring>,
     from: PathBuf,
     at: Moment,
+    named: Option<history::NamedBackup>,
 }
 
 /// What a copy does with the built-in volumes.
@@ -88,7 +89,16 @@ impl Source {
         let keyring = || keys.as_ref().map(Keys::keyring).transpose();
         let (state, keyring) =
             (State::new(loaded.state.view().clone(), keyring()?.map(Into::into)), keyring()?);
-        Ok(Self { loaded, highest, keys, state, keyring, from: from.to_owned(), at })
+        Ok(Self {
+            loaded,
+            highest,
+            keys,
+            state,
+            keyring,
+            from: from.to_owned(),
+            at,
+            named: history::named(from)?,
+        })
     }
 
     pub(super) fn original(&self) -> Original<'_> {
@@ -104,7 +114,7 @@ impl Source {
     /// The request for the data that the volumes had in this state.
     pub(super) fn volume_restore(&self, wait: SignedDuration) -> VolumeRestore {
         let at = data_time(self.at, self.loaded.time, Timestamp::now());
-        VolumeRestore { at, destination: destination(&self.from), wait, password: None }
+        VolumeRestore { at, named: self.named, destination: destination(&self.from), wait, password: None }
     }
 
     /// Makes a copy in memory.
@@ -140,7 +150,8 @@ impl Source {
         let (folder, mut names) = (Destination::new(&restore.destination), BTreeSet::new());
         let Some(password) = password else { return Ok(names) };
         for volume in Volume::all(&self.state) {
-            let snapshots = folder.repository(&volume.name)?.snapshots(password).await?;
+            let mut snapshots = folder.repository(&volume.name)?.snapshots(password).await?;
+            keep_named(&mut snapshots, restore.named);
             if snapshots.iter().any(|snapshot| snapshot.time <= restore.at) {
                 names.insert(volume.name);
             }

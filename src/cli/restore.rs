@@ -148,6 +148,7 @@ impl Restore {
         let at = Some(data_time(self.at, restored.time, asked)).filter(|_| self.at != Moment::Latest);
         let request = Record {
             at,
+            named: restored.named,
             destination,
             is_dry_run: self.dry_run,
             ..Record::new(Kind::Restore, self.namespace(), [])

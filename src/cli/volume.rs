@@ -16,6 +16,7 @@ use command::process::run;
 use command::progress::Progress;
 pub(super) use ended::Ended;
 use json_tree::{Value, json};
+use kontiki_backup::folder::Backup;
 use kontiki_volumes::operations::objects::{CLAIMS, NODES, Objects as _, VOLUMES};
 use kontiki_volumes::operations::record::{Kind, Record};
 use kontiki_volumes::operations::{claims_on, left_on};
@@ -116,12 +117,12 @@ impl Volume {
     }
 }
 
-/// Backs up volumes to a destination of the server with this id.
+/// Backs up volumes as a part of a backup of the objects, on the same server.
 pub(super) async fn back_up(
     connection: &Connection,
     volumes: &[Value],
     destination: &Path,
-    server: &str,
+    of_objects: &Backup,
     progress: &Progress,
 ) -> Result<Ended, Failure> {
     let (session, mut claims) = (Session::new(connection, progress)?, BTreeMap::<String, Vec<String>>::new());
@@ -130,8 +131,9 @@ pub(super) async fn back_up(
             (str_at(volume, "spec.claimRef.namespace"), str_at(volume, "spec.claimRef.name"));
         claims.entry(namespace.to_owned()).or_default().push(name.to_owned());
     }
-    let (destination, server) = (Some(destination.to_owned()), server.to_owned());
-    let request = Record { kind: Kind::Backup, destination, server, ..Record::default() };
+    let (destination, server) = (Some(destination.to_owned()), of_objects.server.clone());
+    let request =
+        Record { kind: Kind::Backup, at: Some(of_objects.time), destination, server, ..Record::default() };
     let created = session.create(session.grouped(&request, claims).await?).await?;
     session.follow(&created).await
 }

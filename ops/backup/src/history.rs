@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use command::failure::{Code, Failure};
+use jiff::Timestamp;
 use raft_store::{Revision, Store};
+use serde::{Deserialize, Serialize};
 
 use crate::folder::{self, ArchivePosition, Backup, Lineage, LoadedState};
 use crate::moment::Moment;
@@ -32,6 +34,18 @@ pub struct Member {
     pub(crate) identity: String,
     pub(crate) server: String,
     pub(crate) revision: u64,
+}
+
+/// The time that a backup covers which the user has chosen by its name. All backups of a volume are in one repository, so this
+/// decides which of them count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NamedBackup {
+    /// The time of its last state.
+    pub end: Timestamp,
+    /// A manual backup saves its volumes after `end`, and before the next manual backup begins at this time. For a scheduled
+    /// one, it is `end`.
+    pub manual_until: Timestamp,
 }
 
 /// The backups of one history, in the order of their revisions. It has at least one.
@@ -77,6 +91,22 @@ pub fn load(from: &Path, member: Option<&Member>, at: Moment) -> Result<(LoadedS
         .fix(format!("see what they cover: kontiki backup list {shown}"))
     })?;
     Ok((backup.load(at)?, highest))
+}
+
+/// The backup that `from` names; `None` if that is a directory.
+pub fn named(from: &Path) -> Result<Option<NamedBackup>, Failure> {
+    let dir = directory_of(from);
+    if dir == from {
+        return Ok(None);
+    }
+    let backups = folder::list(dir)?;
+    let gone = || folder::failed(from, &std::io::ErrorKind::NotFound.into());
+    let own = backups.iter().find(|backup| backup.path == from).ok_or_else(gone)?;
+    let end = own.reach(Moment::Latest)?.time;
+    let later =
+        backups.iter().filter(|other| !other.scheduled && other.cluster == own.cluster && other.time > end);
+    let next = later.map(|other| other.time).min().unwrap_or(Timestamp::MAX);
+    Ok(Some(NamedBackup { end, manual_until: if own.scheduled { end } else { next } }))
 }
 
 /// The directory of the backups, also if `from` names one of them.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::batches::{self, WrittenKeys};
 use crate::folder::{self, Backup, LoadedState};
-use crate::history::{self, Member};
+use crate::history::{self, Member, NamedBackup};
 use crate::moment::Moment;
 use crate::schedule::{Backups, Schedule, Step};
 pub use crate::selection::open;
@@ -90,6 +90,9 @@ pub struct RestoreReport {
     /// The restored claims of built-in volumes.
     #[serde(default)]
     pub claims: Vec<RestoredClaim>,
+    /// Set if the request names one backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub named: Option<NamedBackup>,
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Failure {
@@ -176,9 +179,10 @@ impl Request {
                         .fix("name a directory with --from")
                 })?;
                 let (loaded, _) = history::load(&from, Some(&Member::of(store)), at)?;
+                let named = history::named(&from)?;
                 let (keyring, mut written) = (Arc::new(read_keyring()?), WrittenKeys::default());
                 match restore(store, (&loaded, &keyring), &selection, dry_run, &mut written) {
-                    Ok(restored) => Ok(json!(restored)),
+                    Ok(restored) => Ok(json!(RestoreReport { named, ..restored })),
                     Err(failure) if written.is_empty() => Err(failure),
                     Err(failure) => Err(incomplete(&failure, written.len(), loaded.state.view())),
                 }
@@ -217,6 +221,7 @@ fn restore(
                 objects,
                 warnings,
                 claims: plan.claims,
+                named: None,
             },
         };
         if dry_run {

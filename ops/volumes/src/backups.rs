@@ -32,7 +32,7 @@ pub use metrics::write_metrics;
 pub use orders::{OnProgress, Source, back_up, restore, snapshots};
 pub use password::Password;
 pub use repository::{Destination, Repository, destination, is_shared};
-pub use tags::{Kind, tag};
+pub use tags::{Kind, keep_named, tag};
 pub use verification::Checked;
 
 /// Follows the schedule, and removes expired backups, for as long as it is polled.

@@ -46,7 +46,7 @@ pub(super) fn create(
         let members = connection.members()?;
         let coverage = inclusion.prepare(connection).await;
         let backup: Backup = members.backups(&Request::Create(dir.to_owned())).await?;
-        let Backup { name, objects, revision, bytes, server, .. } = &backup;
+        let Backup { name, objects, revision, bytes, .. } = &backup;
         let mut json = json!(backup);
         let mut lines =
             vec![format!("backup {name}: {objects} objects at revision {revision}, {bytes} bytes")];
@@ -59,7 +59,7 @@ pub(super) fn create(
             if coverage.included.is_empty() {
                 return Ok(());
             }
-            let ended = volume::back_up(connection, &coverage.included, dir, server, progress).await?;
+            let ended = volume::back_up(connection, &coverage.included, dir, &backup, progress).await?;
             json["operations"] = ended.json();
             lines.insert(1, ended.text());
             ended.result()

@@ -40,6 +40,7 @@ mod tests {
             objects: [("roles/r\x1b[2J\n  - pods/p".to_owned(), Effect::Returns)].into(),
             warnings: vec!["a\rb".to_owned()],
             claims: Vec::new(),
+            named: None,
         };
         let text = report(&restored);
         assert_eq!(

@@ -118,7 +118,7 @@ fn back_up_exactly<'a>(
         if repository::destination(&context.state()).is_none_or(|scheduled| scheduled == destination) {
             record(context, group, (destination, is_on_same_host), &outcome).await;
         }
-        if is_on_same_host && kind == Kind::Manual {
+        if is_on_same_host && kind != Kind::Scheduled {
             outcome.warnings.push(format!(
                 "the backup of {} is on the host of its volume, and is no protection against the loss of {node}; copy it elsewhere",
                 first.label()

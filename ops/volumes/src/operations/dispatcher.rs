@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use command::failure::{Code, Failure};
+use jiff::Timestamp;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -18,6 +19,7 @@ use super::plan::attempt::{self, Abort};
 use super::plan::{admission, cleanup, offers};
 use super::record::{Disposal, Leftover, Offer, Operation, Phase, Record};
 use super::{executor, transfer};
+use crate::backups;
 
 /// An attempt without a sign of life for this time is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -250,7 +252,11 @@ async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Resul
     let mut all = Vec::new();
     for destination in destinations {
         let (snapshots, failure) = match listed(&*environment, &destination, &sources).await {
-            Ok(found) => (offers::pick(&found, record.at), None),
+            Ok(mut found) => {
+                found.iter_mut().for_each(|own| backups::keep_named(&mut own.snapshots, record.named));
+                // With a name, the backups of the present copy have no priority.
+                (offers::pick(&found, record.at.or(record.named.and(Some(Timestamp::MAX)))), None)
+            }
             Err(failure) => (BTreeMap::new(), Some(failure)),
         };
         all.push(Offer { destination, snapshots, failure });

@@ -50,6 +50,7 @@ pub(super) trait Environment: Send + Sync {
     fn back_up<'a>(
         &'a self,
         volumes: Vec<String>,
+        of_objects: Option<Timestamp>,
         destination: &'a Path,
         progress: OnProgress<'a>,
     ) -> Reply<'a, Outcome>;

@@ -192,6 +192,7 @@ impl Environment for Live {
     fn back_up<'a>(
         &'a self,
         volumes: Vec<String>,
+        of_objects: Option<Timestamp>,
         destination: &'a Path,
         progress: OnProgress<'a>,
     ) -> Reply<'a, Outcome> {
@@ -201,7 +202,8 @@ impl Environment for Live {
                 volumes.iter().map(|name| Volume::read(&state, name)).collect()
             };
             let group = group.ok_or_else(|| Failure::new(Code::NotFound, "a volume was deleted"))?;
-            backups::back_up(&self.context, &group, destination, backups::Kind::Manual, progress).await
+            backups::back_up(&self.context, &group, destination, backups::Kind::Manual(of_objects), progress)
+                .await
         })
     }
 }

@@ -9,6 +9,7 @@ pub use api_objects::volume_operations::LABEL;
 use command::failure::Failure;
 use jiff::Timestamp;
 use json_tree::{Value, json};
+use kontiki_backup::history::NamedBackup;
 use serde::{Deserialize, Serialize};
 use volume_data::orders::{Progress, Target};
 
@@ -54,9 +55,12 @@ pub struct Record {
     /// The node whose volumes are recovered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
-    /// No later backup is restored.
+    /// No later backup is restored. For a backup, it is the time of the backup of the objects that it belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
+    /// The backup of the objects that the user has named. A restore takes no data of a later one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub named: Option<NamedBackup>,
     /// The directory or URL of the backups; by default that of the schedule or of the last backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub destination: Option<PathBuf>,

@@ -9,6 +9,7 @@ use api_objects::copies::OPERATION;
 use api_objects::tree::str_at;
 use command::failure::{Failure, Step as _};
 use jiff::{SignedDuration, Timestamp};
+use kontiki_backup::history::NamedBackup;
 use serde::{Deserialize, Serialize};
 
 use super::environment::Environment as _;
@@ -39,6 +40,9 @@ pub struct Restored {
 pub struct VolumeRestore {
     /// No later backup is restored.
     pub at: Timestamp,
+    /// The backup of the objects that the user has named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub named: Option<NamedBackup>,
     /// The directory or URL of the backups.
     pub destination: PathBuf,
     /// How long the server waits for the nodes after its start.
@@ -63,7 +67,9 @@ impl Restored {
             objects::name(one).starts_with(OPERATION) && objects::revision(one) <= Some(self.revision)
         });
         let mut writes = Vec::from_iter(old.iter().map(|record| Write::delete(CONFIG_MAPS, record)));
-        let Some(VolumeRestore { at, destination, wait, .. }) = &self.volumes else { return (writes, None) };
+        let Some(VolumeRestore { at, named, destination, wait, .. }) = &self.volumes else {
+            return (writes, None);
+        };
         let mut begun = Operation::all(objects).into_iter().filter_map(|one| one.record.cluster);
         if let Some(cluster) = begun.find(|cluster| cluster.revision == self.revision) {
             return (writes, Some(cluster));
@@ -76,8 +82,13 @@ impl Restored {
         for (namespace, claims) in volumes::claims_on(objects, None) {
             for group in pods::groups(objects, &namespace, &claims) {
                 let (at, destination) = (Some(*at), Some(destination.clone()));
-                let record =
-                    Record { at, destination, cluster, ..Record::new(Kind::Restore, &namespace, group) };
+                let record = Record {
+                    at,
+                    named: *named,
+                    destination,
+                    cluster,
+                    ..Record::new(Kind::Restore, &namespace, group)
+                };
                 number += 1;
                 writes.push(Write::put(
                     CONFIG_MAPS,

@@ -79,7 +79,9 @@ impl<'a> Transfer<'a> {
 
     async fn back_up(&self) -> Result<Outcome, Failure> {
         let volumes = self.record.claims.iter().map(|claim| claim.volume.clone()).collect();
-        self.environment.back_up(volumes, self.destination()?, &|progress| self.report(0, progress)).await
+        self.environment
+            .back_up(volumes, self.record.at, self.destination()?, &|progress| self.report(0, progress))
+            .await
     }
 
     /// The last pass of a move runs after the pods have stopped.

@@ -207,7 +207,13 @@ impl Environment for ModelServer {
         })
     }
 
-    fn back_up<'a>(&'a self, _: Vec<String>, _: &'a Path, _: OnProgress<'a>) -> Reply<'a, Outcome> {
+    fn back_up<'a>(
+        &'a self,
+        _: Vec<String>,
+        _: Option<Timestamp>,
+        _: &'a Path,
+        _: OnProgress<'a>,
+    ) -> Reply<'a, Outcome> {
         unreachable!("the model requests no backup")
     }
 }

@@ -328,7 +328,8 @@ impl Admission<'_> {
         let Some(Completed { time: last, server, is_on_same_host, .. }) = Status::of(&source).last else {
             return Ok(());
         };
-        let (name, at) = (&claim.name, self.record.at);
+        let (name, at) =
+            (&claim.name, self.record.at.into_iter().chain(self.record.named.map(|named| named.end)).min());
         if last > time && self.record.is_automatic {
             let node = self.record.lost.as_deref().unwrap_or_default();
             let place = if is_on_same_host { "it is on the host" } else { "it was written by the server" };

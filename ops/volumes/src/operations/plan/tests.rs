@@ -239,6 +239,7 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
     objects.insert(CONFIG_MAPS, old);
     let volumes = Some(VolumeRestore {
         at: NOW,
+        named: None,
         destination: "/b".into(),
         wait: SignedDuration::from_secs(1),
         password: None,
