@@ -39,6 +39,7 @@ pub use filters::authorization::AuthorizationWebhooks;
 pub use filters::metrics::memory::memory_limit_of_host;
 pub use filters::traces::Collector;
 pub use handlers::connect::node_stream::{NodeStream, NodeStreamError};
+pub use handlers::history::reach::{Lineage, lineage};
 pub use kinds::coordination::until_renewal;
 pub use remote::{Client, Kubelet, WebhookCredentials, tunnel};
 pub use resources::manifests::{Support, documents, has_resource, support};

@@ -7,7 +7,7 @@ use json_tree::{Value, json};
 
 use crate::copies::{FILE_SYSTEM, Place, RECOVER};
 use crate::directories::{HOSTNAME, PROVISIONED_BY, PROVISIONER, annotation};
-use crate::tree::{at, entries_at, str_at, strings_at};
+use crate::tree::{at, entries_at, set, str_at, strings_at};
 
 /// Annotation of a claim: the scheduler has chosen a node, so that a volume may be created.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -80,6 +80,22 @@ pub fn recovers(class: &Value) -> bool {
 /// The value with which volumes name a node.
 pub fn hostname(node: &Value) -> &str {
     node["metadata"]["labels"][HOSTNAME].as_str().unwrap_or(str_at(node, "metadata.name"))
+}
+
+/// Gives a claim that comes back the size of its built-in volume, if that was enlarged later. Quotas count only claims. Returns
+/// whether the claim has changed.
+pub fn take_size(claim: &mut Value, volume: &Value) -> bool {
+    const REQUEST: &str = "spec.resources.requests.storage";
+    let size = str_at(volume, "spec.capacity.storage");
+    let is_larger = Place::of(volume).is_some()
+        && values::quantity::whole(size) > values::quantity::whole(str_at(claim, REQUEST));
+    if is_larger {
+        set(claim, REQUEST, size);
+        if let Some(capacity) = claim.pointer_mut("/status/capacity/storage") {
+            *capacity = size.into();
+        }
+    }
+    is_larger
 }
 
 /// A reference to a claim.

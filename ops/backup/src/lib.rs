@@ -8,6 +8,7 @@
 //! | `schedule`, `writer`, `pruning` | write the scheduled backups of a server with their archives, and remove old ones |
 //! | `request` | executes the commands that a running server receives |
 //! | `selection`, `batches` | compute the transaction of a restore, and write it |
+//! | `past` | reads the history of the server for a restore |
 //! | `boot` | verifies a backup by starting an API server from it |
 
 mod batches;
@@ -19,6 +20,7 @@ pub mod folder;
 pub mod history;
 pub mod moment;
 mod parts;
+mod past;
 mod pruning;
 pub mod request;
 pub mod schedule;

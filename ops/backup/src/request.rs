@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use access::seal::Keyring;
-use command::failure::{Code, Failure};
+use command::failure::{Code, Failure, Step as _};
 use command::machine;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use raft_store::{Store, View};
+use raft_store::{Revision, Store, View};
 use serde::{Deserialize, Serialize};
 
 use crate::batches::{self, WrittenKeys};
@@ -19,7 +19,7 @@ use crate::moment::Moment;
 use crate::schedule::{Backups, Schedule, Step};
 pub use crate::selection::open;
 use crate::selection::{Effect, RestoredClaim, Selection, States};
-use crate::writer;
+use crate::{past, writer};
 
 /// The file in the data directory that names the directory of the last `kontiki backup create`.
 const LAST: &str = "backup-directory";
@@ -93,6 +93,12 @@ pub struct RestoreReport {
     /// Set if the request names one backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub named: Option<NamedBackup>,
+}
+
+/// The state that is restored, and when it was recorded.
+struct Earlier {
+    view: View,
+    time: Timestamp,
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Failure {
@@ -174,20 +180,44 @@ impl Request {
                 Ok(json!(backup))
             }
             Self::Restore { from, at, selection, dry_run } => {
-                let from = from.or_else(|| directory(&store.view(), data)).ok_or_else(|| {
-                    Failure::new(Code::NotFound, "this server has made no backup")
-                        .fix("name a directory with --from")
-                })?;
-                let (loaded, _) = history::load(&from, Some(&Member::of(store)), at)?;
-                let named = history::named(&from)?;
+                let (view, time) = find_state(store, data, from.as_deref(), at, &selection.namespace)?;
+                let named = from.as_deref().map(history::named).transpose()?.flatten();
+                let earlier = Earlier { view, time };
                 let (keyring, mut written) = (Arc::new(read_keyring()?), WrittenKeys::default());
-                match restore(store, (&loaded, &keyring), &selection, dry_run, &mut written) {
+                match restore(store, (&earlier, &keyring), &selection, dry_run, &mut written) {
                     Ok(restored) => Ok(json!(RestoreReport { named, ..restored })),
                     Err(failure) if written.is_empty() => Err(failure),
-                    Err(failure) => Err(incomplete(&failure, written.len(), loaded.state.view())),
+                    Err(failure) => Err(incomplete(&failure, written.len(), &earlier.view)),
                 }
             }
         }
+    }
+}
+
+/// Loads a state from the backups. A revision that they lack comes from the history, so that a restore can be undone also
+/// without a schedule.
+fn find_state(
+    store: &Store,
+    data: &Path,
+    from: Option<&Path>,
+    at: Moment,
+    namespace: &str,
+) -> Result<(View, Timestamp), Failure> {
+    let place = from.map(Path::to_owned).or_else(|| directory(&store.view(), data)).ok_or_else(|| {
+        Failure::new(Code::NotFound, "this server has made no backup")
+            .fix("name a directory with --from; `kontiki undelete` and `kontiki revert` need no backup")
+    });
+    match (place.and_then(|place| history::load(&place, Some(&Member::of(store)), at)), at) {
+        (Ok((loaded, _)), _) => Ok((loaded.state.view().clone(), loaded.time)),
+        (Err(failure), Moment::Revision(revision))
+            if from.is_none() && failure.code() == Code::NotFound as u8 =>
+        {
+            current(store)?;
+            past::state_at(store, namespace, Revision(revision))
+                .step("cannot read the history")?
+                .ok_or(failure)
+        }
+        (Err(failure), _) => Err(failure),
     }
 }
 
@@ -198,17 +228,17 @@ fn current(store: &Store) -> Result<View, Failure> {
 /// Plans and writes until all objects are restored. A later plan leaves alone what an earlier one has written.
 fn restore(
     store: &Store,
-    (loaded, keyring): (&LoadedState, &Arc<Keyring>),
+    (earlier, keyring): (&Earlier, &Arc<Keyring>),
     selection: &Selection,
     dry_run: bool,
     written: &mut WrittenKeys,
 ) -> Result<RestoreReport, Failure> {
-    let (then, mut first, mut attempts) = (loaded.state.view(), None::<RestoreReport>, 0);
+    let (then, mut first, mut attempts) = (&earlier.view, None::<RestoreReport>, 0);
     let revision = then.revision().0;
     while attempts < ATTEMPTS_MAX {
         let now = current(store)?;
         let states = States { now: &now, then, open: &|object| open(object, Some(keyring)) };
-        let plan = selection.plan(states, keyring)?;
+        let plan = selection.plan(states, store, keyring)?;
         let (objects, warnings, before) = (plan.effects, plan.warnings, written.len());
         let restored = match first.take().filter(|_| before > 0) {
             Some(first) => {
@@ -216,7 +246,7 @@ fn restore(
             }
             None => RestoreReport {
                 revision,
-                time: loaded.time,
+                time: earlier.time,
                 previous_revision: now.revision().0,
                 objects,
                 warnings,

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::history;
 use crate::moment::Moment;
+use crate::past::Past;
 
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 const NAMESPACES: &str = "namespaces";
@@ -72,6 +73,10 @@ pub(crate) struct Plan {
     pub(crate) warnings: Vec<String>,
     /// Only if the selection includes the data.
     pub(crate) claims: Vec<RestoredClaim>,
+    /// The claims that get their volumes back, each with the volume as it is afterwards.
+    returning: BTreeMap<Key, Value>,
+    /// The volumes that come back with other data than they had then.
+    rewritten: BTreeMap<Key, Decision>,
 }
 
 /// The states before and after a restore.
@@ -165,7 +170,12 @@ impl Selection {
         }
     }
 
-    pub(crate) fn plan(&self, states: States<'_>, keyring: &Arc<Keyring>) -> Result<Plan, Failure> {
+    pub(crate) fn plan(
+        &self,
+        states: States<'_>,
+        past: &dyn Past,
+        keyring: &Arc<Keyring>,
+    ) -> Result<Plan, Failure> {
         let (States { now, then, open }, keys, time) = (states, self.keys(states)?, Timestamp::now());
         let named = keys.first().filter(|_| self.object.is_some()).cloned();
         let (mut plan, mut keys) = (Plan::default(), volumes::with_claims(keys, states));
@@ -182,11 +192,12 @@ impl Selection {
             new_uid: &new_uid,
             may_list: &|_, _| true,
         });
-        let rules = rules.map_err(|Refusal { what, fix }| refused(what, &fix))?;
+        let mut rules = rules.map_err(|Refusal { what, fix }| refused(what, &fix))?;
         plan.warnings.extend(rules.warnings.iter().map(ToString::to_string));
         // An object that is left out needs no volume.
         keys.retain(|key| rules.decisions.contains_key(key) || now.entry(key).is_some());
-        plan.add_volumes(&keys, self.with_data, states)?;
+        plan.add_volumes(&keys, self.with_data, states, past)?;
+        plan.fit_claims(&mut rules.decisions, states);
         for owner in rules.owners.iter().filter_map(|key| now.entry(key)) {
             let Object { key, uid, .. } = &owner.object;
             plan.transaction.preconditions.push(Precondition::Uid(key.clone(), uid.clone()));

@@ -9,7 +9,7 @@ use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
 use access::GrantScope;
 use access::rbac::{self, Attributes};
-use mvcc::{ChangeKind, Key, Revision};
+use mvcc::{ChangeKind, Key, Revision, View};
 use raft_store::past::{Reader, Record};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -23,6 +23,14 @@ pub(crate) enum Reach {
     All,
     /// The lifetimes of a namespace, and of the earlier ones that it continues.
     Lifetimes(Vec<RangeInclusive<Revision>>),
+}
+
+/// A namespace, and the earlier ones that it continues.
+#[derive(Debug, Default)]
+pub struct Lineage {
+    /// Their uids.
+    pub uids: Vec<Arc<str>>,
+    lifetimes: Vec<RangeInclusive<Revision>>,
 }
 
 impl Reach {
@@ -45,7 +53,9 @@ impl Reach {
 
     /// The reach of a RoleBinding.
     pub(crate) fn in_namespace(context: &Context, reader: &mut Reader, namespace: &str) -> ApiResult<Self> {
-        lifetimes(context, reader, namespace).map(Self::Lifetimes)
+        // Read after the bindings, so that the namespace is never older than the binding that has allowed the request.
+        let now = context.server.store.view();
+        Ok(Self::Lifetimes(lineage(&now, reader, namespace).map_err(unreadable)?.lifetimes))
     }
 
     pub(crate) fn covers(&self, revision: Revision) -> bool {
@@ -104,14 +114,12 @@ pub(super) fn shown(request: &str) -> &str {
 }
 
 /// An earlier namespace is the same one if a restore has kept its uid, or if an undelete continues it.
-fn lifetimes(
-    context: &Context,
-    reader: &mut Reader,
-    namespace: &str,
-) -> ApiResult<Vec<RangeInclusive<Revision>>> {
+///
+/// # Errors
+/// The history cannot be read.
+pub fn lineage(now: &View, reader: &mut Reader, namespace: &str) -> std::io::Result<Lineage> {
     let key = Key::new("namespaces", "", namespace);
-    // Read after the bindings, so that the namespace is never older than the binding that has allowed the request.
-    let Some(present) = context.server.store.view().get(&key) else { return Ok(Vec::new()) };
+    let Some(present) = now.get(&key) else { return Ok(Lineage::default()) };
     let mut lifetimes = Vec::from([present.created..=Revision(u64::MAX)]);
     let (mut uids, mut continued) = (vec![present.object.uid.clone()], Vec::new());
     let mut visit = |record: &Record| {
@@ -133,6 +141,6 @@ fn lifetimes(
         }
         Ok(true)
     };
-    reader.changes_of(&key, &mut visit).map_err(unreadable)?;
-    Ok(lifetimes)
+    reader.changes_of(&key, &mut visit)?;
+    Ok(Lineage { uids, lifetimes })
 }

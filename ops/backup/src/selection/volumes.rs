@@ -3,17 +3,19 @@
 //! This restore writes no files. The node of a built-in volume returns the data that it has kept when the volume exists again, and
 //! refuses to start a pod without it. An operation of the servers restores the data from a backup afterwards, if the user wants it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api_objects::copies::Place;
 use api_objects::directories::{self, Data, HOSTNAME, PROVISIONED_BY, ROOT, USED};
-use api_objects::volume_backups::Status;
+use api_objects::provisioning;
+use api_objects::volume_backups::{STATUS, Status};
 use command::failure::Failure;
 use json_tree::Value;
 use raft_store::{Entry, Key, Operation, Precondition, View};
-use restoration::shown;
+use restoration::{Decision, shown};
 
 use super::{Effect, Plan, RestoredClaim, States, refused};
+use crate::past::Past;
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
@@ -50,6 +52,7 @@ impl Plan {
         keys: &BTreeSet<Key>,
         with_data: bool,
         states: States<'_>,
+        past: &dyn Past,
     ) -> Result<(), Failure> {
         let mut untouched = 0;
         for key in keys {
@@ -57,13 +60,13 @@ impl Plan {
                 (CLAIMS, Some(claim)) => {
                     let Some(was) = volume_of(&claim, states) else { continue };
                     let (place, before) = (Place::of(&was), self.warnings.len());
-                    self.add_volume_of((key, &claim), &was, states)?;
+                    self.add_volume_of((key, &claim), &was, states, past)?;
                     untouched += usize::from(place.is_some() && states.now.entry(key).is_some());
                     // The claim of an ephemeral volume lives no longer than its pod.
                     let mut owners = claim["metadata"]["ownerReferences"].as_array().into_iter().flatten();
                     if with_data && !owners.any(|owner| owner["kind"] == "Pod") {
                         if place.is_some() {
-                            check_home(key, &was, states)?;
+                            check_home(key, &was, states, past)?;
                             // They are about missing data, which the backup replaces.
                             self.warnings.truncate(before);
                         }
@@ -100,6 +103,7 @@ impl Plan {
         (key, claim): (&Key, &Value),
         was: &Value,
         states: States<'_>,
+        past: &dyn Past,
     ) -> Result<(), Failure> {
         let States { now, then, .. } = states;
         let (volume, uid) =
@@ -116,10 +120,13 @@ impl Plan {
                 return Ok(());
             }
         }
-        let is_at_home = is_at_home(key, states);
-        let (need, warning) = match tree(states, now, &volume) {
-            Some(present) => of_present(was, &present),
-            None => of_deleted(was, is_at_home, states),
+        let is_at_home = is_at_home(key, states, past);
+        let present = tree(states, now, &volume);
+        let last = present.clone().or_else(|| (states.open)(&past.last_version(&volume)?.object));
+        let after = last.map_or_else(|| was.clone(), |last| with_data_of(was, &last));
+        let (need, warning) = match &present {
+            Some(present) => of_present(was, present),
+            None => of_deleted(&after, is_at_home, states),
         };
         self.warnings.extend(warning.map(|text| format!("{}: {} {text}", shown(key), shown(&volume))));
         let Some(need) = need else { return Ok(()) };
@@ -133,14 +140,52 @@ impl Plan {
                 self.transaction.preconditions.push(Precondition::AtRevision(volume, entry.revision));
                 self.transaction.operations.push(Operation::Put(entry.object.clone()));
             }
+            (ClaimRepair::Volume, _) if after != *was => {
+                self.rewritten.insert(volume, Decision::Write(Some(after.clone())));
+            }
             (ClaimRepair::Volume, _) => {
                 self.effects.insert(shown(&volume), present.map_or(Effect::Returns, |_| Effect::Changes));
                 self.write(&volume, present, earlier.map(|entry| &entry.object));
             }
             _ => self.write(&volume, present, present.map(|entry| &entry.object)),
         }
+        self.returning.insert(key.clone(), after);
         Ok(())
     }
+
+    /// Adds the volumes to the decisions, and gives their claims the sizes that they have by now.
+    pub(super) fn fit_claims(&mut self, decisions: &mut BTreeMap<Key, Decision>, states: States<'_>) {
+        decisions.append(&mut self.rewritten);
+        for (key, volume) in &self.returning {
+            if let Some(Decision::Write(written)) = decisions.get_mut(key)
+                && let Some(mut claim) = written.clone().or_else(|| tree(states, states.then, key))
+                && provisioning::take_size(&mut claim, volume)
+            {
+                *written = Some(claim);
+            }
+        }
+    }
+}
+
+/// An earlier version of a built-in volume, with the place and the size of the data that it had last. A restore of objects
+/// does not take data back, and the earlier version would name the copy from before a move.
+fn with_data_of(was: &Value, last: &Value) -> Value {
+    let mut volume = was.clone();
+    let Some(place) = Place::of(last).filter(|_| directories::owner(last) == directories::owner(was)) else {
+        return volume;
+    };
+    if Place::of(was).as_ref() != Some(&place) {
+        place.assign(&mut volume, directories::hostname(last));
+    }
+    if last["spec"]["capacity"] != was["spec"]["capacity"] {
+        volume["spec"]["capacity"] = last["spec"]["capacity"].clone();
+    }
+    for name in [USED, STATUS] {
+        if let Some(value) = directories::annotation(last, name) {
+            volume["metadata"]["annotations"][name] = value.into();
+        }
+    }
+    volume
 }
 
 /// The volume that a claim was bound to.
@@ -150,21 +195,23 @@ fn volume_of(claim: &Value, states: States<'_>) -> Option<Value> {
 }
 
 /// Whether the namespace of a claim is the one that it had. A later one with that name may belong to another tenant.
-fn is_at_home(claim: &Key, States { now, then, .. }: States<'_>) -> bool {
+fn is_at_home(claim: &Key, States { now, then, .. }: States<'_>, past: &dyn Past) -> bool {
     let uid =
         |view: &View| view.find("namespaces", "", &claim.namespace).map(|entry| entry.object.uid.clone());
-    uid(now).is_none() || uid(now) == uid(then)
+    uid(now).is_none()
+        || uid(now) == uid(then)
+        || uid(then).is_some_and(|uid| past.continues(&claim.namespace, &uid))
 }
 
 /// A backup may go into another namespace only if its volume has gone there too, as after an undelete.
-fn check_home(claim: &Key, was: &Value, states: States<'_>) -> Result<(), Failure> {
+fn check_home(claim: &Key, was: &Value, states: States<'_>, past: &dyn Past) -> Result<(), Failure> {
     // A tenant can write any name into a claim, so the volume must name the claim too.
     let has_it = tree(states, states.now, claim).is_some_and(|now| {
         let volume = tree(states, states.now, &Key::new(VOLUMES, "", text(&was["metadata"]["name"])));
         now["spec"]["volumeName"] == was["metadata"]["name"]
             && volume.is_some_and(|volume| directories::claim_uid(&volume) == text(&now["metadata"]["uid"]))
     });
-    if has_it || is_at_home(claim, states) { Ok(()) } else { Err(of_earlier_namespace(claim)) }
+    if has_it || is_at_home(claim, states, past) { Ok(()) } else { Err(of_earlier_namespace(claim)) }
 }
 
 fn of_earlier_namespace(claim: &Key) -> Failure {

@@ -61,11 +61,26 @@ fn shop(with_data: bool) -> Selection {
     Selection { namespace: "shop".into(), object: None, with_data }
 }
 
+/// The last versions of deleted objects. A namespace among them was undeleted.
+impl Past for View {
+    fn last_version(&self, key: &Key) -> Option<Arc<Entry>> {
+        self.entry(key).cloned()
+    }
+
+    fn continues(&self, namespace: &str, uid: &str) -> bool {
+        self.find("namespaces", "", namespace).is_some_and(|entry| *entry.object.uid == *uid)
+    }
+}
+
 fn plan(selection: &Selection, then: &[Stored], now: &[Stored]) -> Result<Plan, Failure> {
+    plan_after(selection, [then, &[], now])
+}
+
+fn plan_after(selection: &Selection, [then, deleted, now]: [&[Stored]; 3]) -> Result<Plan, Failure> {
     let (now, then) = (view(now), view(then));
     let states =
         States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes.read()).ok() };
-    selection.plan(states, &Arc::new(Keyring::generate(&mut SystemRandom)))
+    selection.plan(states, &view(deleted), &Arc::new(Keyring::generate(&mut SystemRandom)))
 }
 
 /// Checks whether the volume is written, and a part of the warnings or of the refusal.
@@ -152,10 +167,54 @@ fn the_data_comes_from_the_volume_that_the_claim_had_then() {
     }
     let refusal = plan(&shop(true), &then, &[namespace("2"), claim("b", "pvc-b")]).err().expect("a refusal");
     assert!(refusal.summary().contains("belongs to an earlier namespace"), "{refusal}");
+    let undeleted = [&then[..], &[namespace("1")], &[namespace("2"), claim("b", "pvc-b")]];
+    assert!(
+        plan_after(&shop(true), undeleted).is_ok(),
+        "the namespace was undeleted after its data had expired"
+    );
     let now = |owner| [namespace("2"), claim("b", "pvc-a"), volume(PROVISIONER, "Delete", owner)];
     assert!(plan(&shop(true), &then, &now("b")).is_ok(), "after an undelete");
     assert!(plan(&shop(true), &then, &now("a")).is_err(), "the claim only names the volume");
     assert!(plan(&shop(true), &then, &now("b")[..2]).is_err(), "the volume is gone");
+}
+
+/// The volume used to name the copy from before a move, and the newest data expired unused.
+#[test]
+fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
+    let sized = |(key, mut object): Stored, kind: &str, path: &str, size: &str| {
+        for (path, value) in
+            [("apiVersion", "v1"), ("kind", kind), ("metadata.name", &key.name), (path, size)]
+        {
+            api_objects::tree::set(&mut object, path, value);
+        }
+        object["metadata"]["namespace"] = (*key.namespace).into();
+        object["metadata"]["uid"] = "a".into();
+        (key, object)
+    };
+    let of = |owner, size| {
+        sized(volume(PROVISIONER, "Delete", owner), "PersistentVolume", "spec.capacity.storage", size)
+    };
+    let small = sized(claim("a", "pvc-a"), "PersistentVolumeClaim", "spec.resources.requests.storage", "1Gi");
+    let then = [namespace("1"), small, of("a", "1Gi")];
+    for (owner, expected) in [("a", "pvc-a_moved m 2Gi 2Gi"), ("stranger", "pvc-a n 1Gi 1Gi")] {
+        let mut last = of(owner, "2Gi");
+        Place::parse("pvc-a_moved").expect("a place").assign(&mut last.1, "m");
+        let plan = plan_after(&shop(false), [&then, &[last], &[]]).expect("a plan");
+        let [claim, volume]: [Value; 2] = [CLAIMS, VOLUMES].map(|resource| {
+            match plan.transaction.operations.iter().find(|one| *one.key().resource == *resource) {
+                Some(Operation::Put(object)) => serde_json::from_slice(&object.bytes.read()).expect("JSON"),
+                _ => panic!("no write of {resource}"),
+            }
+        });
+        let found = [
+            &*Place::of(&volume).expect("a place").directory(),
+            directories::hostname(&volume),
+            text(&volume["spec"]["capacity"]["storage"]),
+            text(&claim["spec"]["resources"]["requests"]["storage"]),
+        ]
+        .join(" ");
+        assert_eq!(found, expected);
+    }
 }
 
 #[test]
