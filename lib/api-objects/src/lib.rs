@@ -6,6 +6,7 @@
 pub mod copies;
 pub mod directories;
 pub mod images;
+pub mod kept;
 pub mod lean;
 pub mod node_affinity;
 pub mod pod_resources;

@@ -119,6 +119,10 @@ impl Orders {
             Order::Retire(place) => {
                 let _guards = self.exclude(&subject).await;
                 self.unneeded(&subject, &place).await?.retire().await?;
+                // An undo may follow at once. The periodic report repeats this.
+                if let Err(error) = copies::deleted::report(&self.shared).await {
+                    tracing::debug!(%error, "failed to report a retired copy");
+                }
                 Ok(Outcome::default())
             }
             Order::Discard(place) => {

@@ -4,6 +4,7 @@
 //! Each change needs the lock of the copy, and runs to its end even if the caller is cancelled. This module never asks whether
 //! a pod may have a copy. It only refuses to remove one that a pod has ever had, and to replace a missing one by an empty one.
 
+mod changed;
 pub mod deleted;
 mod directory;
 mod geometry;

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use ::runtime::{Event, Resource, Source, Watch};
 use api_objects::copies::{Place, RESIZED};
 use api_objects::directories::{self as rules, KEPT, SETTING, UNUSED};
+use api_objects::kept;
 use api_objects::tree::str_at;
 use jiff::Timestamp;
 use json_tree::json;
@@ -94,8 +95,11 @@ impl Reclaimer<'_> {
             result = result.and(answered.map(drop));
         }
         let (unused, deleted) = ((!open.is_empty()).then(|| open.join(",")), listing().await?);
-        if unused.as_ref() != annotation(UNUSED) || deleted.as_ref() != annotation(KEPT) {
-            let annotations = json!({ UNUSED: unused, KEPT: deleted });
+        let copies = deleted::copies().await?;
+        if [unused.as_ref(), deleted.as_ref(), copies.as_ref()]
+            != [UNUSED, KEPT, kept::COPIES].map(annotation)
+        {
+            let annotations = json!({ UNUSED: unused, KEPT: deleted, kept::COPIES: copies });
             let version = &node.metadata.resource_version;
             patch_node(self.shared, json!({ "resourceVersion": version, "annotations": annotations }))
                 .await?;

@@ -1,6 +1,7 @@
 //! Recognizes the writes that delete a built-in volume. They pass on a full disk, because its data may be what fills the disk.
 
 use api_objects::directories::{self, KEPT, UNUSED};
+use api_objects::kept::COPIES;
 use api_objects::tree::{remove, str_at};
 use json_tree::Value;
 use mvcc::Object;
@@ -21,7 +22,7 @@ fn is_step(old: Value, new: Value) -> bool {
     }
     let rest = |mut node: Value| {
         let mut annotations = node["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
-        annotations.retain(|key, _| key != UNUSED && key != KEPT);
+        annotations.retain(|key, _| key != UNUSED && key != KEPT && key != COPIES);
         remove(&mut node, "metadata.annotations");
         remove(&mut node, "metadata.managedFields");
         (node, annotations)
@@ -47,7 +48,7 @@ mod tests {
             (node(json!({})), node(json!({"annotations": {UNUSED: "pvc-a"}, "managedFields": []})), true),
             (
                 node(json!({"annotations": {UNUSED: "pvc-a"}})),
-                node(json!({"annotations": {KEPT: "pvc-a"}})),
+                node(json!({"annotations": {KEPT: "pvc-a", COPIES: "a"}})),
                 true,
             ),
             (node(json!({})), node(json!({"annotations": {UNUSED: "pvc-a", "other": ""}})), false),

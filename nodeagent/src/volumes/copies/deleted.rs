@@ -7,12 +7,13 @@ use std::path::Path;
 use ::runtime::{PatchKind, Resource, failure};
 use api_objects::copies::Place;
 use api_objects::directories::{self as rules, KEPT, ROOT};
+use api_objects::kept;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
-use super::image;
 pub use super::root::DeletedVolume;
 use super::root::VolumeRoot;
+use super::{changed, image};
 use crate::request::{SHORT, within};
 use crate::shared::Shared;
 use crate::usage::disk;
@@ -84,7 +85,13 @@ fn judge(deleted: &DeletedVolume, volume: Option<&Value>, node: &str) -> ObjectS
 pub async fn remove(shared: &Shared, deleted: DeletedVolume, reason: &str) -> io::Result<()> {
     tracing::info!(volume = deleted.place.directory(), reason, "removing the data of a deleted volume");
     on_disk(move |root| root.remove(&deleted.file())).await?;
-    patch_node(shared, json!({ "annotations": { KEPT: listing().await? } })).await
+    report(shared).await
+}
+
+/// Tells the cluster which data the node keeps.
+pub async fn report(shared: &Shared) -> io::Result<()> {
+    patch_node(shared, json!({ "annotations": { KEPT: listing().await?, kept::COPIES: copies().await? } }))
+        .await
 }
 
 /// Reads a PersistentVolume. `None` only if the server confirms that it does not exist.
@@ -100,6 +107,14 @@ pub async fn listing() -> io::Result<Option<String>> {
     let all = all().await?;
     let pairs = all.iter().rev().filter_map(|one| Some((one.place.volume.as_str(), one.owner.as_deref()?)));
     Ok(rules::listing(pairs))
+}
+
+/// The value of [`kept::COPIES`].
+pub async fn copies() -> io::Result<Option<String>> {
+    on_disk(|root| {
+        Ok(kept::listing(root.deleted()?.iter().rev().map(|one| (&one.place, changed::read(root.0, one)))))
+    })
+    .await
 }
 
 /// Changes the metadata of the Node object.

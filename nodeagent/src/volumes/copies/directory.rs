@@ -7,6 +7,7 @@
 //! | `mount/scratch/ID` | the files that a backup holds while they change |
 //! | `mount/ballast` | takes the headroom of a filled image, as far as the files have not needed it |
 //! | `size` | the size of the volume in bytes, as far as the image has grown |
+//! | `changed` | when the files were last changed, as of the last deletion or retirement |
 //! | `incomplete` | exists while a worker fills the copy |
 //! | `unserved` | exists from then on, until a pod gets the copy |
 //!
@@ -23,6 +24,7 @@ use json_tree::Value;
 use rustix::fs::FallocateFlags;
 use values::mountinfo;
 
+use super::changed;
 use super::geometry::{Format, headroom};
 use super::image::{self, Image, MOUNT};
 use super::leases::{self, Lease};
@@ -304,7 +306,7 @@ impl CopyDirectory {
             return Ok(());
         }
         self.check_unused()?;
-        self.put_away()?;
+        self.put_away(now)?;
         self.root().retire(&self.place, now).map_err(VolumeError::io("rename", &self.path()))
     }
 
@@ -313,24 +315,30 @@ impl CopyDirectory {
         if leases::cover(&self.path()) {
             return Err(CopyError::InUse { copy: self.place.directory() }.into());
         }
-        self.put_away()?;
+        self.put_away(now)?;
         let renamed = self.root().set_aside(&self.place.directory(), volume, now);
         renamed.map_err(VolumeError::io("rename", &self.path()))
     }
 
     /// Unmounts the image for good. It keeps only the space of its files, if possible.
-    fn put_away(&self) -> Result<(), VolumeError> {
-        let Some(image) = self.image()? else { return Ok(()) };
+    fn put_away(&self, now: i64) -> Result<(), VolumeError> {
+        let image = self.image()?;
+        let is_idle = self.place.copy.is_some() && !self.is_used_by_pods()?;
         // Mounting an image with holes could need space that the disk does not have.
         let is_safe =
             self.is_mounted() || self.extent().is_some_and(|(length, allocated)| allocated == length);
         if is_safe
-            && !self.is_used_by_pods()?
-            && let Err(error) = image.trim()
+            && is_idle
+            && let Some(Err(error)) = image.as_ref().map(Image::trim)
         {
             tracing::warn!(%error, copy = self.place.directory(), "failed to free the unused space of an image");
         }
-        image.detach()
+        let last_change = is_idle.then(|| changed::find(&self.path(), &self.files())).flatten();
+        image.map_or(Ok(()), |image| image.detach())?;
+        if let Some(time) = last_change {
+            changed::record(&self.path(), time, now);
+        }
+        Ok(())
     }
 
     /// Removes what workers have left, and unmounts the image if nothing uses it.
