@@ -18,7 +18,7 @@ use crate::history::{self, Member, NamedBackup};
 use crate::moment::Moment;
 use crate::schedule::{Backups, Schedule, Step};
 pub use crate::selection::open;
-use crate::selection::{Effect, RestoredClaim, Selection, States};
+use crate::selection::{Bound, Effect, RestoredClaim, Selection, States};
 use crate::{past, writer};
 
 /// The file in the data directory that names the directory of the last `kontiki backup create`.
@@ -93,12 +93,18 @@ pub struct RestoreReport {
     /// Set if the request names one backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub named: Option<NamedBackup>,
+    /// The revision whose restore undoes this one. It is `previous_revision`, unless deleted claims or the whole selection have
+    /// come back. Then only their data can be taken back, and it is the revision after their return.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo_revision: Option<u64>,
 }
 
 /// The state that is restored, and when it was recorded.
 struct Earlier {
     view: View,
     time: Timestamp,
+    /// `None` if the user has asked for what the backups have.
+    bound: Option<Bound>,
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Failure {
@@ -182,7 +188,12 @@ impl Request {
             Self::Restore { from, at, selection, dry_run } => {
                 let (view, time) = find_state(store, data, from.as_deref(), at, &selection.namespace)?;
                 let named = from.as_deref().map(history::named).transpose()?.flatten();
-                let earlier = Earlier { view, time };
+                let bound = match at {
+                    Moment::Time(time) => Some(Bound { time, revision: None }),
+                    Moment::Revision(revision) => Some(Bound { time, revision: Some(revision) }),
+                    Moment::Latest => None,
+                };
+                let earlier = Earlier { view, time, bound: bound.filter(|_| named.is_none()) };
                 let (keyring, mut written) = (Arc::new(read_keyring()?), WrittenKeys::default());
                 match restore(store, (&earlier, &keyring), &selection, dry_run, &mut written) {
                     Ok(restored) => Ok(json!(RestoreReport { named, ..restored })),
@@ -238,7 +249,10 @@ fn restore(
     while attempts < ATTEMPTS_MAX {
         let now = current(store)?;
         let states = States { now: &now, then, open: &|object| open(object, Some(keyring)) };
-        let plan = selection.plan(states, store, keyring)?;
+        let mut plan = selection.plan(states, store, keyring)?;
+        if let Some(bound) = earlier.bound.filter(|_| selection.with_data) {
+            plan.choose_sources(&selection.namespace, bound, states);
+        }
         let (objects, warnings, before) = (plan.effects, plan.warnings, written.len());
         let restored = match first.take().filter(|_| before > 0) {
             Some(first) => {
@@ -252,6 +266,7 @@ fn restore(
                 warnings,
                 claims: plan.claims,
                 named: None,
+                undo_revision: (!dry_run && !plan.creates_scope).then(|| now.revision().0),
             },
         };
         if dry_run {
@@ -260,7 +275,12 @@ fn restore(
         let writing = batches::write(store, plan.transaction, states, written);
         if tokio::runtime::Handle::current().block_on(writing).map_err(unavailable)? {
             tracing::info!(?selection, revision, objects = written.len(), "restored objects");
-            return Ok(restored);
+            let afterwards =
+                || current(store).ok().filter(|_| selection.with_data).map(|view| view.revision().0);
+            return Ok(RestoreReport {
+                undo_revision: restored.undo_revision.or_else(afterwards),
+                ..restored
+            });
         }
         (first, attempts) = (Some(restored), if written.len() > before { 0 } else { attempts + 1 });
     }

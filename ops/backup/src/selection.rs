@@ -4,6 +4,7 @@
 //! also keeps what admission would: each object has its namespace, and each address of a Service its IPAddress.
 
 mod addresses;
+mod sources;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,8 @@ use raft_store::{Entry, Key, Object, Operation, Origin, Precondition, Transactio
 use restoration::{Decision, Refusal, State, Way, shown};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::sources::Bound;
+pub use self::sources::{DataSource, KeptCopy};
 use crate::history;
 use crate::moment::Moment;
 use crate::past::Past;
@@ -49,6 +52,9 @@ pub struct RestoredClaim {
     pub volume: Option<String>,
     /// The `spec` that it had.
     pub spec: Value,
+    /// Where its data comes from.
+    #[serde(default)]
+    pub source: DataSource,
 }
 
 /// What happens to an object that differs.
@@ -73,6 +79,8 @@ pub(crate) struct Plan {
     pub(crate) warnings: Vec<String>,
     /// Only if the selection includes the data.
     pub(crate) claims: Vec<RestoredClaim>,
+    /// Whether the object, the namespace or a claim with data does not exist now, so that the present revision cannot undo this.
+    pub(crate) creates_scope: bool,
     /// The claims that get their volumes back, each with the volume as it is afterwards.
     returning: BTreeMap<Key, Value>,
     /// The volumes that come back with other data than they had then.
@@ -198,6 +206,8 @@ impl Selection {
         keys.retain(|key| rules.decisions.contains_key(key) || now.entry(key).is_some());
         plan.add_volumes(&keys, self.with_data, states, past)?;
         plan.fit_claims(&mut rules.decisions, states);
+        let scope = named.unwrap_or_else(|| Key::new(NAMESPACES, "", &*self.namespace));
+        plan.creates_scope = now.entry(&scope).is_none() || (self.with_data && !plan.returning.is_empty());
         for owner in rules.owners.iter().filter_map(|key| now.entry(key)) {
             let Object { key, uid, .. } = &owner.object;
             plan.transaction.preconditions.push(Precondition::Uid(key.clone(), uid.clone()));

@@ -41,6 +41,7 @@ mod tests {
             warnings: vec!["a\rb".to_owned()],
             claims: Vec::new(),
             named: None,
+            undo_revision: None,
         };
         let text = report(&restored);
         assert_eq!(

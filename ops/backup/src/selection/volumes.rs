@@ -17,8 +17,8 @@ use restoration::{Decision, shown};
 use super::{Effect, Plan, RestoredClaim, States, refused};
 use crate::past::Past;
 
-const CLAIMS: &str = "persistentvolumeclaims";
-const VOLUMES: &str = "persistentvolumes";
+pub(super) const CLAIMS: &str = "persistentvolumeclaims";
+pub(super) const VOLUMES: &str = "persistentvolumes";
 /// The next step for a claim that has lost its volume.
 const ANEW: &str = "delete the claim and its pods, and create it again; a StatefulSet does that by itself";
 /// The same if the volume has backups.
@@ -71,7 +71,8 @@ impl Plan {
                             self.warnings.truncate(before);
                         }
                         let (name, volume) = (key.name.to_string(), place.map(|place| place.volume));
-                        self.claims.push(RestoredClaim { name, volume, spec: claim["spec"].clone() });
+                        let spec = claim["spec"].clone();
+                        self.claims.push(RestoredClaim { name, volume, spec, source: Default::default() });
                     }
                 }
                 (VOLUMES, Some(volume))
@@ -255,9 +256,7 @@ fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<Clai
         return (None, Some(format!("was deleted; if its storage still exists, restore it with: {step}")));
     };
     let host = directories::hostname(was);
-    let mut nodes = states.now.list("nodes", None, None);
-    let node = nodes.find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host));
-    let Some(node) = node.and_then(|node| (states.open)(&node.object)) else {
+    let Some(node) = node_of(host, states) else {
         let step = if has_backup { FROM_BACKUP } else { ANEW };
         let text =
             format!("is on the node {host}, which is not in the cluster; let that node join, or {step}");
@@ -290,13 +289,21 @@ fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<Clai
     )
 }
 
+/// The present node with this value of the host name label.
+pub(super) fn node_of(host: &str, states: States<'_>) -> Option<Value> {
+    let mut nodes = states.now.list("nodes", None, None);
+    (states.open)(
+        &nodes.find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host))?.object,
+    )
+}
+
 fn is_deleted_with_claim(volume: &Value) -> bool {
     volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
         && directories::annotation(volume, PROVISIONED_BY).is_some()
         && !directories::claim_uid(volume).is_empty()
 }
 
-fn tree(states: States<'_>, view: &View, key: &Key) -> Option<Value> {
+pub(super) fn tree(states: States<'_>, view: &View, key: &Key) -> Option<Value> {
     (states.open)(&view.entry(key)?.object)
 }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use access::seal::{Keyring, SystemRandom};
 use api_objects::copies::OPERATION;
 use api_objects::directories::{KEPT, PROVISIONER};
-use api_objects::volume_backups;
+use api_objects::{kept, volume_backups};
 use json_tree::json;
 use raft_store::{Object, Revision};
 
 use super::*;
-use crate::selection::Selection;
+use crate::selection::{Bound, Selection};
 
 type Stored = (Key, Value);
 
@@ -242,4 +242,66 @@ fn operations_and_the_password_of_backups_are_not_rolled_back() {
     );
     assert_eq!(written(std::slice::from_ref(&system), &now), 0);
     assert_eq!(written(&[system.clone(), password("old")], &[system]), 1, "a deleted password comes back");
+}
+
+/// The sources for the claims `a` and `b` of one pod at second 5 and revision 7, when their volumes named the copies `first`.
+/// Each word of `volumes` is the copy that one of them has named last: with `-` it is deleted, with `!` a restore that revision 7
+/// undoes has given it, and with `>` it is on another node. Each word of `changes` is the last change of a kept `first`.
+fn sources(volumes: &str, changes: &str) -> String {
+    let second = |second: i64| jiff::Timestamp::constant(second, 0);
+    let used =
+        json!([{"persistentVolumeClaim": {"claimName": "a"}}, {"persistentVolumeClaim": {"claimName": "b"}}]);
+    let pod = (Key::new("pods", "shop", "db"), json!({"spec": {"volumes": used}}));
+    let mut then = vec![namespace("1"), pod];
+    let mut now = then.clone();
+    let mut listed = Vec::new();
+    for ((name, word), changed) in ["a", "b"].into_iter().zip(volumes.split(' ')).zip(changes.split(' ')) {
+        let place = |copy: &str| Place { volume: format!("pvc-{name}"), copy: Some(copy.to_owned()) };
+        let own = (Key::new(CLAIMS, "shop", name), claim(name, &place("").volume).1);
+        let mut stored = (Key::new(VOLUMES, "", place("").volume), volume(PROVISIONER, "Delete", name).1);
+        stored.1["metadata"]["name"] = place("").volume.into();
+        place("first").assign(&mut stored.1, "n");
+        then.extend([own.clone(), stored.clone()]);
+        place(word.trim_end_matches(['!', '>']))
+            .assign(&mut stored.1, if word.ends_with('>') { "m" } else { "n" });
+        if word.contains('!') {
+            [7, 9].into_iter().for_each(|revision| kept::record_undo(&mut stored.1, revision));
+        }
+        now.extend([own, stored].into_iter().filter(|_| !word.ends_with('-')));
+        listed.extend(changed.parse().ok().map(|changed| (place("first"), second(changed))));
+    }
+    let mut node = node("pvc-a,pvc-b");
+    node.1["metadata"]["annotations"][kept::COPIES] =
+        json!(kept::listing(listed.iter().map(|(place, time)| (place, *time))));
+    now.push(node);
+    let mut plan = plan(&shop(true), &then, &now).expect("a plan");
+    let states = States {
+        now: &view(&now),
+        then: &view(&then),
+        open: &|object| serde_json::from_slice(&object.bytes.read()).ok(),
+    };
+    plan.choose_sources("shop", Bound { time: second(5), revision: Some(7) }, states);
+    let word = |claim: &RestoredClaim| {
+        format!("{:?}", claim.source).chars().take_while(char::is_ascii_alphabetic).collect::<String>()
+    };
+    Vec::from_iter(plan.claims.iter().map(word)).join(" ") + &"!".repeat(plan.warnings.len())
+}
+
+#[test]
+fn a_kept_copy_is_restored_if_it_is_the_data_of_the_moment_or_what_a_restore_has_replaced() {
+    for (case, volumes, changes, expected) in [
+        ("deleted without a later write", "first- first-", "5 1", "Returning Returning"),
+        ("one of them was written later", "first- first-", "6 1", "Backup Backup"),
+        ("one of them has expired", "first- first-", "1 -", "Backup Backup"),
+        ("in use again", "first first", "1 1", "Backup Backup"),
+        ("replaced without a later write", "new new", "1 1", "Kept Kept"),
+        ("replaced after a later write", "new new", "6 6", "Backup Backup"),
+        ("moved", "new> new>", "1 1", "Backup Backup"),
+        ("an undo has the last writes", "new! new!", "6 6", "Kept Kept"),
+        ("an undo leaves other claims alone", "new! first", "6 -", "Kept Present"),
+        ("an undo is repeated", "first! first!", "- -", "Present Present"),
+        ("an undo comes too late", "new! new!", "6 -", "Backup Backup!!"),
+    ] {
+        assert_eq!(sources(volumes, changes), expected, "{case}");
+    }
 }
