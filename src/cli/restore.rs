@@ -9,12 +9,13 @@ use clap::{ArgGroup, Args};
 use command::failure::{Code, Failure};
 use command::process::run;
 use command::progress::Progress;
+use command::shell::quoted;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::json;
 use kontiki_backup::folder::LoadedState;
 use kontiki_backup::moment::Moment;
 use kontiki_backup::request::{Report, Request, RestoreReport};
-use kontiki_backup::selection::Selection;
+use kontiki_backup::selection::{Effect, Selection};
 use kontiki_cluster::data_dir;
 use kontiki_cluster::peers::FOUNDER;
 use kontiki_cluster::rehearsal::effects;
@@ -61,7 +62,7 @@ pub(super) struct Restore {
     /// Directory or URL with backups; by default the one that the server writes to. DIR/NAME.json selects one backup.
     #[arg(long, value_name = "DIR", value_parser = directory)]
     from: Option<PathBuf>,
-    /// Also restore the data in the volumes, from their newest backups at or before --at. Their pods are stopped and started.
+    /// Also restore the data in the volumes, to the newest state at or before --at. Their pods are stopped and started.
     #[arg(long)]
     volumes: bool,
     /// Put the data of the claim into a new claim with this name, and change nothing else.
@@ -98,7 +99,9 @@ impl Restore {
         match (&self.from, &self.keys) {
             (Some(from), Some(keys)) => self.print(self.whole(from, keys)?),
             _ if self.volumes => run(self.with_data(progress)),
-            _ => run(self.objects()).and_then(|restored| self.print((json!(restored), report(&restored)))),
+            _ => run(self.objects()).and_then(|restored| {
+                self.print(self.with_undo((json!(restored), report(&restored)), &restored, false))
+            }),
         }
     }
 
@@ -111,6 +114,33 @@ impl Restore {
                 text
             },
         )
+    }
+
+    /// Adds the command that takes back what the restore has replaced.
+    fn with_undo(
+        &self,
+        (mut json, mut text): (json_tree::Value, String),
+        restored: &RestoreReport,
+        has_replaced_data: bool,
+    ) -> (json_tree::Value, String) {
+        let has_replaced_objects = restored.undo_revision == Some(restored.previous_revision)
+            && restored.objects.values().any(|effect| matches!(effect, Effect::Changes | Effect::Goes));
+        if let Some(revision) = restored.undo_revision.filter(|_| has_replaced_data || has_replaced_objects) {
+            let object = self
+                .object
+                .as_ref()
+                .map(|(resource, name)| format!(" {}", quoted(&format!("{resource}/{name}"))));
+            let command = format!(
+                "kontiki restore{} -n {}{} --at rev:{revision}{}",
+                if has_replaced_data { " --volumes" } else { "" },
+                quoted(self.namespace()),
+                object.unwrap_or_default(),
+                self.connection.flags()
+            );
+            text += &format!("\nundo: {command}");
+            json["undo"] = command.into();
+        }
+        (json, text)
     }
 
     fn namespace(&self) -> &str {
@@ -149,6 +179,7 @@ impl Restore {
         let request = Record {
             at,
             named: restored.named,
+            undo_revision: restored.undo_revision,
             destination,
             is_dry_run: self.dry_run,
             ..Record::new(Kind::Restore, self.namespace(), [])
@@ -166,7 +197,8 @@ impl Restore {
             json["operations"] = ended.json();
             lines.extend(Some(ended.text()).filter(|text| !text.is_empty()));
         }
-        self.print((json, lines.join("\n"))).and(ended?.result())
+        let has_replaced = ended.as_ref().is_ok_and(volume::Ended::has_replaced);
+        self.print(self.with_undo((json, lines.join("\n")), &restored, has_replaced)).and(ended?.result())
     }
 
     /// Creates the data of a first server.

@@ -44,6 +44,12 @@ impl Ended {
             .join("\n")
     }
 
+    /// Whether a node keeps data that these operations have replaced.
+    pub(in crate::cli) fn has_replaced(&self) -> bool {
+        let done = self.operations.iter().filter(|one| one.record.phase == Phase::Done);
+        done.flat_map(|one| &one.record.claims).any(|claim| claim.from.is_some() && !claim.is_lost)
+    }
+
     /// The first failure, or else whether a claim was left out.
     pub(in crate::cli) fn result(&self) -> Result<(), Failure> {
         if let Some(failure) = self.operations.iter().find_map(|one| one.record.failure.clone()) {
@@ -139,6 +145,8 @@ fn done(record: &Record, claim: &Claim, now: Timestamp) -> String {
             let node = if to.is_empty() { String::new() } else { format!(" on {to}") };
             let kept = if claim.is_lost && from != kontiki_cluster::rehearsal::GONE {
                 format!("; its copy on {from} is kept and never served")
+            } else if claim.kept.is_some() {
+                ", which the node has kept".to_owned()
             } else {
                 String::new()
             };

@@ -1,18 +1,17 @@
 //! Creates the records of operations, and follows them through the loss of a server.
 
+mod restore;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use api_objects::copies::{OPERATION, Space};
-use api_objects::provisioning::FILLED_BY;
-use api_objects::tree::{remove, str_at};
 use command::failure::{Code, Failure};
 use command::process::signals;
 use command::progress::Progress;
 use json_tree::{Value, json};
-use kontiki_backup::selection::RestoredClaim;
 use kontiki_volumes::operations::groups;
-use kontiki_volumes::operations::objects::{CLAIMS, Listed, NODES, Objects as _, PODS};
+use kontiki_volumes::operations::objects::{Listed, NODES, Objects as _, PODS};
 use kontiki_volumes::operations::record::{
     CANCEL, Kind, LABEL, NAMESPACE, OF_CLUSTER, Operation, Phase, Record,
 };
@@ -25,7 +24,6 @@ use super::ended::{Ended, state};
 use crate::cli::member::Connection;
 
 const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
-const CLAIM: Resource = Resource::namespaced("", "v1", CLAIMS, "PersistentVolumeClaim");
 const POLL_EVERY: Duration = Duration::from_millis(500);
 /// The time for one request.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
@@ -100,62 +98,6 @@ impl<'a> Session<'a> {
             }
         }
         Ok(records)
-    }
-
-    /// Gives claims the data that their volumes had, or one claim's data to a new claim.
-    pub(in crate::cli) async fn restore(
-        &self,
-        request: Record,
-        claims: &[RestoredClaim],
-        into: Option<&str>,
-    ) -> Result<Ended, Failure> {
-        let namespace = request.namespace.as_str();
-        let sources = BTreeMap::from_iter(
-            claims
-                .iter()
-                .filter_map(|claim| Some((into.unwrap_or(&claim.name).to_owned(), claim.volume.clone()?))),
-        );
-        let names = BTreeMap::from([(namespace.to_owned(), sources.keys().cloned().collect())]);
-        let mut records = self.grouped(&request, names).await?;
-        for claim in records.iter_mut().flat_map(|record| &mut record.claims) {
-            claim.source.clone_from(&sources[&claim.name]);
-        }
-        let new = match into.zip(claims.first()).filter(|_| !request.is_dry_run && !records.is_empty()) {
-            Some((name, model)) => Some((name, self.create_claim(namespace, name, model).await?)),
-            None => None,
-        };
-        let mut ended = self.follow(&self.create(records).await?).await?;
-        ended.foreign.extend(
-            claims
-                .iter()
-                .filter(|claim| claim.volume.is_none())
-                .map(|claim| format!("{namespace}/{}", claim.name)),
-        );
-        if let Some((name, uid)) = new.filter(|_| ended.result().is_err()) {
-            let deleting = || self.client.delete(&CLAIM, namespace, name, &DeleteOptions::of(&uid));
-            if let Err(failure) = ask("cannot delete the empty claim", PATIENCE[0], &deleting).await {
-                tracing::warn!(claim = name, "{}", failure.summary());
-            }
-        }
-        Ok(ended)
-    }
-
-    /// Creates a claim that waits for the operation, and returns its uid.
-    async fn create_claim(
-        &self,
-        namespace: &str,
-        name: &str,
-        model: &RestoredClaim,
-    ) -> Result<String, Failure> {
-        let metadata = json!({"name": name, "annotations": {FILLED_BY: self.id}});
-        let mut claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": model.spec});
-        for path in ["spec.volumeName", "spec.dataSource", "spec.dataSourceRef", "spec.selector"] {
-            remove(&mut claim, path);
-        }
-        let creating = || self.client.create_whole(&CLAIM, (namespace, "", ""), &claim);
-        let created =
-            ask(&format!("cannot create the claim {namespace}/{name}"), Duration::ZERO, &creating).await?;
-        Ok(str_at(&created, "metadata.uid").to_owned())
     }
 
     pub(super) async fn create(&self, records: Vec<Record>) -> Result<Vec<Operation>, Failure> {

@@ -132,7 +132,7 @@ impl Dispatcher {
         let (environment, Operation { id, record, .. }) = (self.environment.clone(), operation);
         let has_offered =
             record.offers.get(own).is_some_and(|offer| offer.failure.is_none() || record.cluster.is_none());
-        if record.phase == Phase::Pending && record.kind.reads_backups() && !has_offered {
+        if record.phase == Phase::Pending && record.reads_backups() && !has_offered {
             self.start(id, Job::Offer, || offer(environment, operation.clone()));
         } else if record.phase.is_running()
             && record.server == own

@@ -10,6 +10,7 @@ use command::failure::Failure;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use kontiki_backup::history::NamedBackup;
+use kontiki_backup::selection::KeptCopy;
 use serde::{Deserialize, Serialize};
 use volume_data::orders::{Progress, Target};
 
@@ -61,6 +62,9 @@ pub struct Record {
     /// The backup of the objects that the user has named. A restore takes no data of a later one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub named: Option<NamedBackup>,
+    /// A later restore of this revision gives the volumes the copies back that this one replaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo_revision: Option<u64>,
     /// The directory or URL of the backups; by default that of the schedule or of the last backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub destination: Option<PathBuf>,
@@ -182,6 +186,9 @@ pub struct Claim {
     /// The new copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<Location>,
+    /// The copy that a restore switches to, instead of filling a new one. All claims of an operation have one, or none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept: Option<KeptCopy>,
     /// The id of the backup.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub snapshot: String,
@@ -315,11 +322,10 @@ impl Record {
     pub(super) fn has_claim(&self, name: &str) -> bool {
         self.claims.iter().any(|claim| claim.name == name)
     }
-}
 
-impl Kind {
-    pub(super) fn reads_backups(self) -> bool {
-        matches!(self, Self::Restore | Self::Recover)
+    pub(super) fn reads_backups(&self) -> bool {
+        matches!(self.kind, Kind::Restore | Kind::Recover)
+            && self.claims.iter().any(|claim| claim.kept.is_none())
     }
 }
 
@@ -340,9 +346,9 @@ impl Claim {
         Place { volume: self.volume.clone(), copy: location.copy.clone() }
     }
 
-    /// The new copy with its node.
+    /// The copy that the attempt fills, with its node. Only this one may be discarded.
     pub(super) fn target(&self) -> Option<(&str, Target)> {
-        let to = self.to.as_ref()?;
+        let to = self.to.as_ref().filter(|_| self.kept.is_none())?;
         Some((
             &to.node,
             Target { place: self.place(to), bytes: self.bytes, file_system: self.file_system.clone() },

@@ -98,7 +98,8 @@ impl<'a> Transfer<'a> {
     /// The copies are complete before the pods stop. One after another, they need one worker on a node.
     async fn fill_all(&self) -> Result<Outcome, Failure> {
         let mut outcomes = Vec::new();
-        for (index, claim) in self.record.claims.iter().enumerate() {
+        for (index, claim) in self.record.claims.iter().enumerate().filter(|(_, claim)| claim.kept.is_none())
+        {
             outcomes.push(match self.record.kind {
                 Kind::Clone => self.pipe(index, claim, Stillness::Paused).await?,
                 _ => self.restore(index, claim).await?,

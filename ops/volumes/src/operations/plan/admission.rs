@@ -149,7 +149,7 @@ impl Admission<'_> {
         let lost =
             self.record.claims.iter().map(|claim| self.is_lost(claim)).collect::<Result<Vec<_>, _>>()?;
         self.record.claims.iter_mut().zip(lost).for_each(|(claim, is_lost)| claim.is_lost = is_lost);
-        if kind.reads_backups() && !self.record.claims.is_empty() {
+        if self.record.reads_backups() {
             self.take_offer()?;
         }
         if !is_dry_run {
@@ -189,7 +189,9 @@ impl Admission<'_> {
     fn resolve(&self, asked: &Claim) -> Result<Option<Claim>, Halt> {
         let Record { kind, namespace, is_dry_run, .. } = &self.record;
         let (label, source) = (format!("{namespace}/{}", asked.name), asked.source.clone());
-        let mut claim = Claim { name: asked.name.clone(), source, ..Claim::default() };
+        let kept = asked.kept.clone().filter(|_| *kind == Kind::Restore && !self.record.reads_backups());
+        let time = kept.as_ref().map(|kept| kept.changed);
+        let mut claim = Claim { name: asked.name.clone(), source, kept, time, ..Claim::default() };
         let Some(object) = self.objects.get(CLAIMS, namespace, &claim.name) else {
             let missing = Failure::new(Code::NotFound, format!("no such claim: {label}"))
                 .fix("see `kontiki volume list`");

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api_objects::copies::{self, LOCK};
 use api_objects::directories::{self, USED, annotation};
+use api_objects::kept;
 use api_objects::provisioning::{self, SELECTED_NODE};
 use api_objects::tree::{int_at, set, str_at};
 use command::failure::{Code, Failure};
@@ -283,6 +284,9 @@ fn lock(
 }
 
 fn check_targets(objects: &dyn Objects, record: &Record) -> Result<(), Abort> {
+    for claim in record.claims.iter().filter(|claim| claim.kept.is_some()) {
+        Nodes::of(objects, record).kept_location(claim).map_err(Abort::Fail)?;
+    }
     let mut targets = record.claims.iter().flat_map(|claim| &claim.to);
     match targets.find(|to| !Nodes::of(objects, record).is_ready(&to.node)) {
         Some(to) => {
@@ -302,11 +306,15 @@ fn switch(
     let (mut record, mut writes) = (with_progress(&operation.record, inputs), Vec::new());
     for Current { claim, mut object, volume } in all {
         let Some(to) = &claim.to else { continue };
+        assert_ne!(claim.from.as_ref(), Some(to), "the old copy is retired after the switch");
         let mut volume = volume.unwrap_or_else(|| new_volume(objects, claim, &object));
         claim.place(to).assign(&mut volume, &to.host);
         annotate(&mut volume, LOCK, None);
         annotate(&mut volume, USED, Some("yes"));
         directories::record_owner(&mut volume, &claim.uid);
+        if let Some(revision) = record.undo_revision.filter(|_| claim.reachable().is_some()) {
+            kept::record_undo(&mut volume, revision);
+        }
         writes.push(Write::put(VOLUMES, volume));
         if annotation(&object, SELECTED_NODE) == Some(&to.node) {
             writes.push(Write::unchanged(CLAIMS, &object));
@@ -352,7 +360,9 @@ pub(crate) fn roll_back(
         let volume = objects.get(VOLUMES, "", &claim.volume);
         let unnamed =
             claim.to.take().filter(|to| !volume.as_ref().is_some_and(|volume| volumes::names(volume, to)));
-        record.leftovers.extend(unnamed.map(|to| leftover(claim, &to, Disposal::Discard)));
+        record.leftovers.extend(
+            unnamed.filter(|_| claim.kept.is_none()).map(|to| leftover(claim, &to, Disposal::Discard)),
+        );
         if let Some(mut volume) = volume.filter(|volume| annotation(volume, LOCK) == Some(&operation.id)) {
             annotate(&mut volume, LOCK, None);
             writes.push(Write::put(VOLUMES, volume));

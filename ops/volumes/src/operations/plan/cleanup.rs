@@ -47,7 +47,9 @@ pub(crate) fn next(
         let mut misplaced = pods::of(objects, record);
         // The successor of a pod with a `nodeName` would be misplaced again.
         misplaced.retain(|pod| pods::is_misplaced(pod, record) && !pods::is_pinned(pod));
-        let wait = if record.pods.is_empty() { SETTLE } else { START_WAIT };
+        // An undo finds the old copy only after its retirement.
+        let is_retiring = record.undo_revision.is_some() && !due(objects, record).is_empty();
+        let wait = if record.pods.is_empty() && !is_retiring { SETTLE } else { START_WAIT };
         match pods::stop(&misplaced, record) {
             Ok(Stop::Save(saved)) => return commit(*saved),
             Ok(Stop::Delete(deletions)) if unchanged < DELETION_WAIT => {

@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 
 use api_objects::copies::{self, Place, Space};
 use api_objects::directories::{self, PROVISIONER};
+use api_objects::kept;
 use api_objects::node_affinity::{NodeAffinity, NodeIdentity};
 use api_objects::provisioning::hostname;
 use api_objects::tree::{at, bool_at, entries_at, list_at, str_at};
+use command::failure::{Code, Failure};
 use json_tree::Value;
 
 use super::pods;
 use super::volumes::size;
 use crate::operations::objects::{self, NODES, Objects, VOLUMES};
-use crate::operations::record::{ClusterRestore, Location, Record};
+use crate::operations::record::{Claim, ClusterRestore, Location, Record};
 
 /// The taint with which an administrator says that a host is off.
 pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -87,6 +89,23 @@ impl<'a> Nodes<'a> {
         let (copy, host) = (Place::of(volume)?.copy, directories::hostname(volume));
         let node = self.of_host(host).map_or_else(|| host.to_owned(), |node| node.name().to_owned());
         Some(Location { node, host: host.to_owned(), copy })
+    }
+
+    /// The kept copy that a claim asks for, if the node of its volume still has it unchanged.
+    pub(super) fn kept_location(self, claim: &Claim) -> Result<Location, Failure> {
+        let find = || {
+            let (from, wanted) = (claim.reachable()?, claim.kept.as_ref()?);
+            let to = Location { copy: wanted.copy.clone(), ..from.clone() };
+            let changed = kept::last_change(&self.named(&to.node)?.object, &claim.place(&to))?;
+            (claim.volume == claim.source && to != *from && changed == wanted.changed).then_some(to)
+        };
+        find().ok_or_else(|| {
+            Failure::new(
+                Code::Conflict,
+                format!("the node of {} no longer keeps the data of that moment", claim.name),
+            )
+            .fix("repeat the command to restore a backup")
+        })
     }
 
     /// The node that fits and has the most room. The error says why the nodes do not fit.

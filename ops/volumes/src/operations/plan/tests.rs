@@ -361,6 +361,30 @@ fn a_repeated_restore_takes_no_later_backup() {
 }
 
 #[test]
+fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
+    let claims = json!([{"name": "a", "source": "pvc-a", "kept": {"copy": "old", "changed": NOW}}]);
+    let request = json!({"kind": "restore", "offers": {}, "claims": claims});
+    let listed =
+        |text: &str| json!({"nodes/m": {"metadata": {"annotations": {api_objects::kept::COPIES: text}}}});
+    for text in ["", "pvc-b_old=100000", "pvc-a_old=100001"] {
+        check(&request, listed(text), "Failed [] the node of a no longer keeps");
+    }
+    let record = admit(&cluster(&listed("pvc-a_old=100000")), &request, &[]).unwrap();
+    assert_eq!(record.claims[0].to.as_ref().unwrap().copy.as_deref(), Some("old"));
+    assert!(record.claims[0].target().is_none());
+
+    // The copy expires during the attempt.
+    let orders = &Orders { stage: attempt::Stage::Filled, ..Orders::default() };
+    let inputs =
+        attempt::Inputs { now: NOW, orders, since_write: Duration::ZERO, locked: None, is_store_full: false };
+    let step = attempt::next(&cluster(&listed("")), &Operation::of(record.config_map("x")).unwrap(), &inputs);
+    let Step::End(mut writes) = step else { panic!("{step:?}") };
+    let Change::Put(object) = writes.remove(0).change else { panic!("the record is not written") };
+    let ended = Operation::of(object).unwrap().record;
+    assert_eq!((ended.phase, ended.leftovers), (Phase::Failed, Vec::new()));
+}
+
+#[test]
 fn claims_without_pods_follow_the_others_of_their_namespace() {
     let mut objects = cluster(&json!({"pods/set": null}));
     objects.insert(NODES, fixtures::node("o"));

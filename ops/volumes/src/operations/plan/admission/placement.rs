@@ -24,6 +24,10 @@ impl Admission<'_> {
         let mut taken = Taken::of(self.objects, self.inputs.operations.iter().map(|other| &other.record));
         let (mut claims, is_restore) = (self.record.claims.clone(), self.record.kind == Kind::Restore);
         for claim in claims.iter_mut().filter(|_| is_restore) {
+            if claim.kept.is_some() && !claim.volume.is_empty() {
+                claim.to = Some(self.nodes.kept_location(claim)?);
+                continue;
+            }
             let Some(node) = claim.reachable().and_then(|from| self.nodes.named(&from.node)) else {
                 continue;
             };
