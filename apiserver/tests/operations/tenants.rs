@@ -205,3 +205,22 @@ async fn a_node_reads_only_the_present_of_what_its_pods_need() {
     write(&admin, "private").await;
     assert_eq!(next(&mut watch).await, Value::Null);
 }
+
+#[tokio::test]
+async fn an_undelete_is_repeated_with_an_earlier_moment_but_not_into_the_namespace_of_another() {
+    let (api, admin) = server().await;
+    let tenant = move_in(&api, &admin, "first").await;
+    let earlier = format!("{UNDELETE_SHOP}&at=rev:{}", write(&tenant, "uninstalled").await);
+    must(&tenant, 200, "DELETE", ONE, NONE).await;
+    must(&admin, 409, "POST", &earlier, NONE).await;
+    move_out(&admin).await;
+    must(&admin, 200, "POST", UNDELETE_SHOP, NONE).await;
+    must(&admin, 404, "GET", ONE, NONE).await;
+    must(&admin, 200, "POST", &earlier, NONE).await;
+    must(&admin, 200, "GET", ONE, NONE).await;
+    must(&admin, 409, "POST", &earlier, NONE).await;
+
+    move_out(&admin).await;
+    move_in(&api, &admin, "second").await;
+    must(&admin, 409, "POST", &earlier, NONE).await;
+}

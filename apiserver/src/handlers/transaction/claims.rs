@@ -9,7 +9,8 @@ use crate::resources::status::ApiResult;
 use crate::state::context::Context;
 use api_objects::copies::{LOCK, Place};
 use api_objects::directories::{self, Data, HOSTNAME, RECLAIMING, USED};
-use api_objects::provisioning::{FILLED_BY, SELECTED_NODE};
+use api_objects::provisioning::{self, FILLED_BY, SELECTED_NODE};
+use api_objects::volume_backups::Status;
 use kinds::tree::{self, str_at};
 use mvcc::{Key, Revision, View};
 use raft_store::past::{Reader, Scope};
@@ -67,7 +68,10 @@ impl Claim<'_> {
             forget(object, "/metadata/annotations", &is_of_binding);
         }
         let (volume, warning) = match outcome {
-            Outcome::Bound(volume, warning) => (Some(self.write(volume, present)), warning),
+            Outcome::Bound(volume, warning) => {
+                provisioning::take_size(object, &volume);
+                (Some(self.write(volume, present)), warning)
+            }
             Outcome::Waits(warning) => (None, warning),
             Outcome::Empty(why) => {
                 tree::remove(object, "spec.volumeName");
@@ -119,13 +123,27 @@ impl Claim<'_> {
             return Ok(Outcome::Bound(last, None));
         }
         tree::carry_over(&mut last, &then, "metadata.finalizers");
+        let backup = self.way_to_backup(&then);
         Ok(match missing_data(context, reader.now(), &last)? {
-            Some(Absence::Gone(why)) => Outcome::Empty(format!(
-                "was deleted, and {why}; fill the new one from your own copy of the files"
-            )),
-            Some(Absence::Perhaps(text)) => Outcome::Bound(last, Some(text)),
+            Some(Absence::Gone(why)) => {
+                let step = backup.as_deref().unwrap_or("fill the new one from your own copy of the files");
+                Outcome::Empty(format!("was deleted, and {why}; {step}"))
+            }
+            Some(Absence::Perhaps(text)) => {
+                Outcome::Bound(last, Some(backup.iter().fold(text, |text, step| format!("{text}; {step}"))))
+            }
             None => Outcome::Bound(last, None),
         })
+    }
+
+    /// An undelete reads no backups, so it names the command that does.
+    fn way_to_backup(&self, volume: &Tree) -> Option<String> {
+        let Key { namespace, name, .. } = self.key;
+        Some(format!(
+            "an administrator gets its backup of {:.0} with: kontiki restore --volumes -n {namespace} pvc/{name} --at rev:{}",
+            Status::of(volume).last?.time,
+            self.revision
+        ))
     }
 
     /// The outcome for a volume that the built-in provisioner has not created.

@@ -100,15 +100,9 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
     let (kind, key) = super::revert::addressed(context)?;
     let (resource, namespace, name) = (&*key.resource, &*key.namespace, &*key.name);
     let reach = Reach::of(context, reader, &permission("get", kind).in_namespace(namespace).named(name))?;
-    if let Some(entry) = reader.now().entry(&key) {
-        let (resource, name) = (kind.group_resource.clone(), name.to_owned());
-        return Err(match context.server.codec.deleted(&entry.object)? {
-            Some(_) => ApiError::BeingDeleted { resource, name },
-            None => ApiError::AlreadyExists { resource, name },
-        });
-    }
     let missing = || ApiError::not_found(&kind.group_resource, name);
     let at = Moment::of(context, "at")?;
+    let is_repeated = is_repeated(context, reader, (kind, &key), at)?;
     let is_last_state = resource == "namespaces" && at.is_none();
     let revision = match at {
         Some(moment) => history::revision_of(reader, resource, moment)?,
@@ -139,14 +133,40 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
         is_at_home: ![CLAIMS, SETS].contains(&resource)
             || Reach::in_namespace(context, reader, namespace)?.covers(view.revision()),
     };
-    found.select(context, main)?;
+    if !is_repeated {
+        found.select(context, main)?;
+    }
     match resource {
         "namespaces" => found.select_contents(context, reader, (&view, &contents), name)?,
         SETS => found.select_claims_of(context, reader, main)?,
         _ => {}
     }
     found.add_selected(context, reader, (kind, &key), is_last_state)?;
+    if is_repeated {
+        found.end_repetition(kind, name)?;
+    }
     Ok(found)
+}
+
+/// Whether the user asks for another moment of a namespace that has come back already. Any other existing object is refused.
+fn is_repeated(
+    context: &Context,
+    reader: &mut Reader,
+    (kind, key): (&Kind, &Key),
+    at: Option<Moment>,
+) -> ApiResult<bool> {
+    let Some(entry) = reader.now().get(key) else { return Ok(false) };
+    let (resource, name) = (kind.group_resource.clone(), key.name.to_string());
+    if context.server.codec.deleted(&entry.object)?.is_some() {
+        return Err(ApiError::BeingDeleted { resource, name });
+    }
+    if let Some(moment) = at.filter(|_| &*key.resource == "namespaces") {
+        let revision = history::revision_of(reader, "namespaces", moment)?;
+        if revision < entry.created && Reach::in_namespace(context, reader, &name)?.covers(revision) {
+            return Ok(true);
+        }
+    }
+    Err(ApiError::AlreadyExists { resource, name })
 }
 
 fn permission(verb: &str, kind: &Kind) -> Attributes {
@@ -240,7 +260,8 @@ impl RestoreSet {
         self.continues = resources
             .iter()
             .all(|resource| may_list(context, resource, namespace) == Some(GrantScope::Cluster));
-        if !self.continues {
+        let exists = reader.now().find("namespaces", "", namespace).is_some();
+        if !self.continues && !exists {
             let why = "that needs the permission to list every resource in all namespaces";
             self.warnings.push(format!("namespaces/{namespace} comes back without its history: {why}"));
         }
@@ -258,6 +279,9 @@ impl RestoreSet {
                     }
                 }
                 context.spend(0)?;
+                if exists && reader.now().entry(&entry.object.key).is_some() {
+                    continue;
+                }
                 // Most objects of a large namespace are pods, which must not count against the memory of the request.
                 if entry.object.owners.is_empty()
                     || !restoration::is_recreated(resource, &context.server.codec.stored_tree(&entry.object)?)
@@ -266,6 +290,20 @@ impl RestoreSet {
                 }
             }
         }
+        Ok(())
+    }
+
+    fn end_repetition(&mut self, kind: &Kind, name: &str) -> ApiResult<()> {
+        if self.objects.is_empty() {
+            return Err(ApiError::AlreadyExists {
+                resource: kind.group_resource.clone(),
+                name: name.to_owned(),
+            });
+        }
+        self.warnings.push(format!(
+            "namespaces/{name} gets only the objects that it lacks; to take back one that exists, run: kontiki revert -n {name} RESOURCE/NAME --to rev:{}",
+            self.revision
+        ));
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use crate::loopback::must;
 use crate::{NONE, object, server};
 use api_objects::copies::{self, LOCK};
 use api_objects::directories::{self, KEPT, PROVISIONED_BY, PROVISIONER, RECLAIMING, RELEASED};
-use api_objects::volume_backups::INTERVAL;
+use api_objects::volume_backups::{INTERVAL, STATUS};
 use apiserver::{ApiServer, Local};
 use json_tree::{Value, json};
 use tower::ServiceExt as _;
@@ -296,4 +296,32 @@ async fn a_drain_is_told_how_to_move_a_volume() {
         assert_eq!(reply.status(), 201);
         assert_eq!(warnings.ends_with("kontiki volume move --from-node n"), is_cordoned, "{warnings}");
     }
+}
+
+#[tokio::test]
+async fn a_claim_whose_data_is_gone_is_told_of_its_backup() {
+    let shop = Shop::open(PROVISIONER, "Delete").await;
+    let last = json!({"time": "2026-01-01T00:00:00Z", "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 1, "bytes": 1});
+    shop.annotate(VOLUME, json!({STATUS: json!({ "last": last }).to_string()})).await;
+    shop.remove(CLAIM).await;
+    shop.reclaim().await;
+    shop.annotate(NODE, json!({KEPT: null})).await;
+    assert_is(
+        &shop.undelete(&shop.tenant).await,
+        "empty",
+        "kontiki restore --volumes -n shop pvc/data --at rev:",
+    );
+}
+
+/// With its earlier size, the claim would count too little against quotas.
+#[tokio::test]
+async fn a_claim_comes_back_with_the_size_of_its_volume() {
+    let shop = Shop::open(PROVISIONER, "Delete").await;
+    shop.remove(CLAIM).await;
+    must(&shop.admin, 200, "PATCH", VOLUME, &json!({"spec": {"capacity": {"storage": "1Gi"}}})).await;
+    assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
+    assert_eq!(
+        must(&shop.admin, 200, "GET", CLAIM, NONE).await["spec"]["resources"]["requests"]["storage"],
+        "1Gi"
+    );
 }
