@@ -224,3 +224,29 @@ async fn an_undelete_is_repeated_with_an_earlier_moment_but_not_into_the_namespa
     move_in(&api, &admin, "second").await;
     must(&admin, 409, "POST", &earlier, NONE).await;
 }
+
+#[tokio::test]
+async fn pushed_images_come_back_only_with_their_own_namespace() {
+    use api_objects::images::{Record, prefix};
+    let (api, admin) = server().await;
+    let uid = async || {
+        must(&admin, 200, "GET", SHOP, NONE).await["metadata"]["uid"].as_str().expect("a uid").to_owned()
+    };
+    move_in(&api, &admin, "first").await;
+    let first = uid().await;
+    let (maps, name) = ("/api/v1/namespaces/kube-system/configmaps", prefix("shop") + "a");
+    let record = json!(Record { namespace_uid: first.clone(), ..Record::default() }).to_string();
+    must(&admin, 201, "POST", maps, &json!({"metadata": {"name": name}, "data": {"record": record}})).await;
+    for is_own in [true, false] {
+        move_out(&admin).await;
+        if !is_own {
+            move_in(&api, &admin, "second").await;
+            move_out(&admin).await;
+        }
+        must(&admin, 200, "POST", UNDELETE_SHOP, NONE).await;
+        let record =
+            Record::of(&must(&admin, 200, "GET", &format!("{maps}/{name}"), NONE).await).expect("a record");
+        assert_eq!(record.belongs_to(&uid().await), is_own);
+        assert!(record.belongs_to(&first), "a restore can bring the first uid back");
+    }
+}

@@ -16,6 +16,8 @@ pub const AGENT_PATH: &str = "/kontiki/images";
 pub const GROUP: &str = "kontiki.local";
 /// The label of the ConfigMaps in kube-system that are records of pushed images.
 pub const LABEL: &str = "kontiki.local/image";
+/// The value of this label after the deletion of the namespace. Before, it is `pushed`.
+pub const ORPHANED: &str = "orphaned";
 /// The beginning of the names of these ConfigMaps.
 pub const PUSHED: &str = "kontiki-pushed-image-";
 /// The beginning of the names of the Secrets in kube-system with the answers of registries.
@@ -28,6 +30,8 @@ pub const SIZE: (&str, &str) = ("pushed-images-size", "20Gi");
 pub const COPIES: usize = 2;
 /// Number of blobs of one image. containerd mounts about 125 layers.
 pub const BLOBS_MAX: usize = 512;
+/// Number of undeletes of a namespace that a restore can go back with its images.
+const FORMER_UIDS_MAX: usize = 16;
 
 /// A manifest, a configuration or a layer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -93,6 +97,12 @@ pub struct Record {
     pub image: Image,
     /// The uid of the namespace. A later namespace of the same name does not get the image.
     pub namespace_uid: String,
+    /// The uids that the namespace had before it was undeleted, the latest first. A restore gives it one of them again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_uids: Vec<String>,
+    /// When the leader saw that the namespace was deleted. The image comes back with the namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub orphaned: Option<Timestamp>,
     /// All its blobs.
     pub blobs: Vec<Blob>,
 }
@@ -128,6 +138,26 @@ impl Record {
         map["metadata"]["name"].as_str()?.strip_prefix(PUSHED)?;
         serde_json::from_str(map["data"]["record"].as_str()?).ok()
     }
+
+    /// Whether the namespace with this uid gets the image.
+    pub fn belongs_to(&self, uid: &str) -> bool {
+        self.namespace_uid == uid || self.former_uids.iter().any(|former| former == uid)
+    }
+
+    /// Gives the record in a ConfigMap to the undeleted form of its namespace. `None` if it is no record.
+    pub fn pass_on(map: &mut Value, uid: &str) -> Option<()> {
+        let mut record = Self { orphaned: None, ..Self::of(map)? };
+        record.former_uids.insert(0, std::mem::replace(&mut record.namespace_uid, uid.to_owned()));
+        record.former_uids.truncate(FORMER_UIDS_MAX);
+        map["data"]["record"] = serde_json::to_string(&record).ok()?.into();
+        map["metadata"]["labels"][LABEL] = "pushed".into();
+        Some(())
+    }
+}
+
+/// The beginning of the names of the records of a namespace, or of those for all namespaces if the name is empty.
+pub fn prefix(namespace: &str) -> String {
+    if namespace.is_empty() { format!("{PUSHED}all.") } else { format!("{PUSHED}in-{namespace}.") }
 }
 
 /// Whether a text is a digest in the only form that is accepted.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::seal::Keyring;
+use api_objects::directories;
 use api_objects::images::{SHARING, SIZE};
 use api_objects::tree::{list_at, str_at};
 use apiserver::{ApiServer, SETTINGS_NAME};
@@ -121,6 +122,15 @@ impl State {
     /// The size that the pushed images of a namespace may have.
     pub(crate) fn bytes_max(&self) -> u64 {
         api_objects::images::size(&self.setting(SIZE)).unwrap_or_default()
+    }
+
+    /// How long nodes keep the images of a deleted namespace.
+    pub(crate) fn blob_age(&self) -> Duration {
+        directories::age(&self.setting(directories::SETTING)).unwrap_or(Duration::MAX)
+    }
+
+    pub(crate) fn lacks_space(&self, node: &str) -> bool {
+        self.object("nodes", "", node).is_some_and(|node| has_condition(&node, "DiskPressure"))
     }
 
     pub(crate) fn is_ready(&self, node: &str) -> bool {

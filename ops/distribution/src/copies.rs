@@ -1,6 +1,7 @@
 //! Keeps each pushed image on two nodes. The leader asks the nodes of each image in turn whether they still have it, and at once
 //! when one of them is not Ready.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -8,11 +9,13 @@ use api_objects::images::{Blob, COPIES};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use jiff::Timestamp;
 use raft_store::Revision;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::agents::Agent;
 use crate::cluster::{Cluster, State};
+use crate::orphans::{self, Fate, ORPHANS_MAX};
 use crate::records::{self, Stored};
 use crate::refusal::Refusal;
 
@@ -33,6 +36,8 @@ struct Survey {
     /// The records without their blobs, each with the time of its last check or change.
     images: BTreeMap<String, (Stored, Instant)>,
     nodes: BTreeMap<String, (Revision, bool)>,
+    /// The records of deleted namespaces beyond [`ORPHANS_MAX`].
+    surplus: BTreeSet<String>,
 }
 
 /// Runs while this server leads.
@@ -55,7 +60,8 @@ pub(crate) async fn lead(cluster: &Cluster) {
             && let Some(key) = waiting.pop_front()
         {
             busy.insert(key.clone());
-            running.push(Box::pin(check(cluster, key)));
+            let is_surplus = survey.surplus.contains(&key);
+            running.push(Box::pin(check(cluster, key, is_surplus)));
         }
     }
 }
@@ -133,15 +139,24 @@ pub(crate) async fn copy(
     agent.keep(image, blobs).await?.first().map_or(Ok(()), |blob| Err(lacks(blob)))
 }
 
-async fn check(cluster: &Cluster, key: String) -> String {
+async fn check(cluster: &Cluster, key: String, is_surplus: bool) -> String {
     let checking = async {
-        let stored = Stored::read(&cluster.state(), &key);
-        let is_orphan = stored.as_ref().is_some_and(|stored| stored.is_orphan(&cluster.state()));
-        match stored {
-            Some(stored) if is_orphan => stored.delete(cluster).await,
-            Some(stored) => repair(cluster, stored).await.map(drop),
-            None => Ok(()),
+        let state = cluster.state();
+        let Some(mut stored) = Stored::read(&state, &key) else { return Ok(()) };
+        let is_orphan = stored.is_orphan(&state);
+        let is_in_the_way = is_orphan && stored.record.image.nodes.iter().any(|node| state.lacks_space(node));
+        let blob_age = if is_in_the_way { Duration::ZERO } else { state.blob_age() };
+        drop(state);
+        let fate = orphans::fate(&stored.record, is_orphan, blob_age, Timestamp::now());
+        match (is_orphan && is_surplus).then_some(Fate::Delete).or(fate) {
+            Some(Fate::Mark) => stored.record.orphaned = Some(Timestamp::now()),
+            Some(Fate::Unmark) => stored.record.orphaned = None,
+            Some(Fate::Release) => stored.record.image.nodes.clear(),
+            Some(Fate::Delete) => return stored.delete(cluster).await,
+            None if is_orphan => return Ok(()),
+            None => return repair(cluster, stored).await.map(drop),
         }
+        stored.write(cluster).await
     };
     if let Err(error) = checking.await {
         tracing::warn!(record = key, %error, "failed to update the record of a pushed image");
@@ -161,9 +176,11 @@ fn next_nodes(recorded: &[String], mut complete: Vec<String>, emptied: &[String]
 impl Survey {
     /// The records to work on, the urgent ones first.
     fn due(&mut self, state: &State, busy: &BTreeSet<String>, now: Instant) -> VecDeque<String> {
-        let Self { images: mut known_images, nodes: mut known_nodes } = std::mem::take(self);
+        let Self { images: mut known_images, nodes: mut known_nodes, .. } = std::mem::take(self);
         let (mut urgent, mut others) = (Vec::new(), Vec::new());
         let wanted = COPIES.min(state.view.count("nodes", None));
+        let blob_age = LazyCell::new(|| state.blob_age());
+        let mut orphaned = Vec::new();
         for entry in records::entries(state) {
             let known = known_images.remove(&*entry.object.key.name);
             let unchanged = known.filter(|(stored, _)| stored.revision == Some(entry.revision));
@@ -174,7 +191,10 @@ impl Survey {
             let nodes = stored.record.image.nodes.iter();
             let ready = nodes.filter(|node| self.is_ready(state, node, &mut known_nodes)).count();
             let is_older = |age| !busy.contains(&stored.key) && now.duration_since(checked) >= age;
-            if ((1..wanted).contains(&ready) || stored.is_orphan(state)) && is_older(RETRY_AFTER) {
+            let is_orphan = stored.is_orphan(state);
+            let fate = orphans::fate(&stored.record, is_orphan, *blob_age, Timestamp::now());
+            orphaned.extend(stored.record.orphaned.map(|since| (since, stored.key.clone())));
+            if (fate.is_some() || (!is_orphan && (1..wanted).contains(&ready))) && is_older(RETRY_AFTER) {
                 urgent.push((checked, stored.key.clone()));
             } else if ready > 0 && is_older(CHECK_AFTER) {
                 others.push((checked, stored.key.clone()));
@@ -184,7 +204,11 @@ impl Survey {
         urgent.sort();
         others.sort();
         others.truncate(CHECKS_MAX);
-        urgent.into_iter().chain(others).map(|(_, key)| key).collect()
+        orphaned.sort();
+        self.surplus = orphaned.into_iter().rev().skip(ORPHANS_MAX).map(|(_, key)| key).collect();
+        let checks =
+            urgent.into_iter().chain(others).map(|(_, key)| key).filter(|key| !self.surplus.contains(key));
+        checks.chain(self.surplus.difference(busy).cloned()).collect()
     }
 
     fn is_ready(

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `endpoints` | finds the handler of a request |
 //! | `push`, `pull` | the requests of users, and those of nodes |
-//! | `copies` | keeps each pushed image on two nodes |
+//! | `copies`, `orphans` | keep each pushed image on two nodes, also for a while after its namespace |
 //! | `records`, `answers` | what is stored about pushed images, and about the answers of registries |
 //! | `agents`, `registry`, `addresses` | requests to node agents and to registries, and where those may lead |
 //! | `cluster`, `refusal` | the objects in the store, and errors |
@@ -16,6 +16,7 @@ mod answers;
 mod cluster;
 mod copies;
 mod endpoints;
+mod orphans;
 mod pull;
 mod push;
 mod records;

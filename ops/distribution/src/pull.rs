@@ -179,9 +179,12 @@ fn is_sharing(cluster: &Cluster, state: &State) -> bool {
 fn is_foreign(records: impl Iterator<Item = Record>, namespace: &str, manifests: &[String]) -> bool {
     let (manifests, mut own, mut foreign) =
         (BTreeSet::from_iter(manifests), BTreeSet::new(), BTreeSet::new());
-    for Record { image, blobs, .. } in records {
-        let found =
-            if image.namespace.is_empty() || image.namespace == namespace { &mut own } else { &mut foreign };
+    for Record { image, blobs, orphaned, .. } in records {
+        let found = match orphaned {
+            Some(_) if image.nodes.is_empty() => continue,
+            None if image.namespace.is_empty() || image.namespace == namespace => &mut own,
+            _ => &mut foreign,
+        };
         found.extend(blobs.into_iter().map(|blob| blob.digest).filter(|digest| manifests.contains(digest)));
     }
     !foreign.is_subset(&own)

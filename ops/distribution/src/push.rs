@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_objects::images::manifest::{self, Config, Descriptor, Manifest};
-use api_objects::images::{BLOBS_MAX, Blob, Image, List, Record, SIZE, Upload, is_digest};
+use api_objects::images::{BLOBS_MAX, Blob, Image, LABEL, List, ORPHANED, Record, SIZE, Upload, is_digest};
 use axum::body::{Body, Bytes};
 use http::StatusCode;
 use nodeagent::ImageName;
@@ -123,7 +123,7 @@ impl<'a> Push<'a> {
             pushed_by: user.chars().take(256).collect(),
             nodes: vec![node.to_owned()],
         };
-        let record = Record { image, namespace_uid: self.scope.uid.clone(), blobs };
+        let record = Record { image, namespace_uid: self.scope.uid.clone(), blobs, ..Record::default() };
         self.write(&record, &distinct).await?;
         if let Err(error) = self.agent(node).end_uploads(&self.scope.uploader(), &record.blobs).await {
             tracing::debug!(%error, "failed to end the uploads of an image, which will expire");
@@ -138,6 +138,10 @@ impl<'a> Push<'a> {
             self.check_limits(&state, blobs)?;
             let (old, mut record) = (Stored::read(&state, &key), record.clone());
             let revision = old.as_ref().and_then(|old| old.revision);
+            if let Some(old) = old.as_ref().filter(|old| old.record.belongs_to(&self.scope.uid)) {
+                record.namespace_uid.clone_from(&old.record.namespace_uid);
+                record.former_uids.clone_from(&old.record.former_uids);
+            }
             // The same image keeps its copies.
             if let Some(old) = old.filter(|old| {
                 old.record.blobs == record.blobs && old.record.image.digest == record.image.digest
@@ -207,7 +211,9 @@ impl<'a> Push<'a> {
     fn check_limits(&self, state: &State, blobs: &BTreeSet<Blob>) -> Result<(), Refusal> {
         let (key, mut others) = (self.scope.key(&self.name), self.scope.images(state));
         others.retain(|other| other.key != key);
-        let all = records::entries(state).filter(|entry| *entry.object.key.name != *key).count();
+        let counted = records::entries(state)
+            .filter(|entry| entry.object.label(LABEL).is_none_or(|value| **value != *ORPHANED));
+        let all = counted.filter(|entry| *entry.object.key.name != *key).count();
         if others.len() >= IMAGES_MAX || all >= ALL_IMAGES_MAX {
             let why = format!(
                 "a namespace can have {IMAGES_MAX} pushed images, and a cluster {ALL_IMAGES_MAX}; remove some with \

@@ -1,7 +1,7 @@
 //! The records of pushed images. Each is a ConfigMap in kube-system whose name begins with the namespace and the repository, so that
 //! a lookup reads no others.
 
-use api_objects::images::{LABEL, PUSHED, Record};
+use api_objects::images::{LABEL, ORPHANED, PUSHED, Record};
 use http::StatusCode;
 use json_tree::json;
 use nodeagent::ImageName;
@@ -61,8 +61,7 @@ impl Scope {
     /// The image that a name means. A digest means one that has a tag in the repository.
     pub(crate) fn find(&self, state: &State, name: &ImageName) -> Option<Stored> {
         let Some(digest) = name.version.strip_prefix('@') else {
-            return Stored::read(state, &self.key(name))
-                .filter(|stored| stored.record.namespace_uid == self.uid);
+            return Stored::read(state, &self.key(name)).filter(|stored| stored.record.belongs_to(&self.uid));
         };
         let tagged = self.with_prefix(state, &format!("{}{}.", self.prefix(), hash(&name.repository)));
         tagged.into_iter().find(|stored| stored.record.image.digest == digest)
@@ -70,15 +69,11 @@ impl Scope {
 
     fn with_prefix(&self, state: &State, prefix: &str) -> Vec<Stored> {
         let all = state.with_prefix(STORED_AS, prefix).filter_map(|entry| Stored::of(state, entry));
-        all.filter(|stored| stored.record.namespace_uid == self.uid).collect()
+        all.filter(|stored| stored.record.belongs_to(&self.uid)).collect()
     }
 
     fn prefix(&self) -> String {
-        if self.namespace.is_empty() {
-            format!("{PUSHED}all.")
-        } else {
-            format!("{PUSHED}in-{}.", self.namespace)
-        }
+        api_objects::images::prefix(&self.namespace)
     }
 }
 
@@ -94,15 +89,15 @@ impl Stored {
 
     /// Whether its namespace was deleted.
     pub(crate) fn is_orphan(&self, state: &State) -> bool {
-        !Scope::of(state, &self.record.image.namespace)
-            .is_ok_and(|scope| scope.uid == self.record.namespace_uid)
+        !Scope::of(state, &self.record.image.namespace).is_ok_and(|scope| self.record.belongs_to(&scope.uid))
     }
 
     /// Fails with a conflict if the stored record has changed.
     pub(crate) async fn write(&self, cluster: &Cluster) -> Result<(), Refusal> {
         let mut map = json!({"metadata": {"name": self.key}, "data": {"record": encoded(&self.record)}});
         map["metadata"]["labels"] = json!({});
-        map["metadata"]["labels"][LABEL] = "pushed".into();
+        map["metadata"]["labels"][LABEL] =
+            if self.record.orphaned.is_some() { ORPHANED } else { "pushed" }.into();
         cluster.write(&CONFIG_MAPS, map, self.revision).await
     }
 

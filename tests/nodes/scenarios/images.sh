@@ -162,7 +162,7 @@ ctr_on server-0 content remove "${layer#*/}" >/dev/null
 shows '*no Ready node has the pushed image docker.io/library/app:latest of the namespace default*' status
 once '5 server-0' images push app:latest default
 
-# Images end with their namespace.
+# Images end with their namespace. way-back.sh brings them back.
 kubectl -n tenant delete pods --all --force >/dev/null 2>&1
 remove namespace tenant
-shows '1' sh -c 'kubectl -n kube-system get configmaps -l kontiki.local/image -o name | wc -l'
+shows '1' sh -c 'kubectl -n kube-system get configmaps -l kontiki.local/image=pushed -o name | wc -l'

@@ -38,6 +38,8 @@ pub(super) enum Link {
     Owner(usize, Key),
     /// The claim of a volume.
     Claim(Key),
+    /// The namespace of a pushed image.
+    Namespace(Key),
 }
 
 /// The fields that identify an object. One that occurs twice is an error, so the request of the item finds the same values.
@@ -92,11 +94,12 @@ pub(super) fn check_count(count: usize) -> ApiResult<()> {
 impl Link {
     /// Writes the uid into the object. `None` if the view lacks the other object.
     pub(super) fn resolve(&self, staged: &View, object: &mut Tree) -> Option<()> {
-        let (Self::Owner(_, key) | Self::Claim(key)) = self;
+        let (Self::Owner(_, key) | Self::Claim(key) | Self::Namespace(key)) = self;
         let uid = &*staged.entry(key)?.object.uid;
         match self {
             Self::Owner(at, _) => object["metadata"]["ownerReferences"][*at]["uid"] = uid.into(),
             Self::Claim(_) => api_objects::directories::pass_on(object, uid),
+            Self::Namespace(_) => api_objects::images::Record::pass_on(object, uid)?,
         }
         Some(())
     }

@@ -44,6 +44,8 @@ const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;
 
 /// The user that writes the volumes of undeleted claims.
 const BINDER: &str = "system:serviceaccount:kube-system:persistent-volume-binder";
+/// The user that gives an undeleted namespace its pushed images. No part of these records comes from the request.
+const IMAGE_KEEPER: &str = "kontiki-images";
 
 /// Marks a request as a part of a transaction.
 #[derive(Clone)]
@@ -229,17 +231,20 @@ impl Step {
     }
 
     async fn stage(&self, context: &Context, staging: &Arc<Staging>) -> ApiResult<()> {
-        let is_binding = self.links.iter().flatten().any(|link| matches!(link, Link::Claim(_)));
-        let user = match is_binding {
-            true => Arc::new(UserInfo::authenticated(BINDER, &[])),
-            false => context.sender.user.as_ref().unwrap_or(&context.user).clone(),
-        };
+        let deputy = self.links.iter().flatten().find_map(|link| match link {
+            Link::Claim(_) => Some(UserInfo::authenticated(BINDER, &[])),
+            Link::Namespace(_) => Some(UserInfo::authenticated(IMAGE_KEEPER, &["system:masters"])),
+            Link::Owner(..) => None,
+        });
+        let is_of_sender = deputy.is_none();
+        let user =
+            deputy.map_or_else(|| context.sender.user.as_ref().unwrap_or(&context.user).clone(), Arc::new);
         let origin = Origin { caller: Caller::Known(user), peer: context.sender.peer };
         let request = self.request(context, &self.linked(staging)?);
         let mut request = request.map_err(|error| ApiError::BadRequest(error.to_string()))?;
         // Each item impersonates for itself, because the permission for that can depend on the verb and the resource.
         for (name, value) in
-            context.headers.iter().filter(|(name, _)| !is_binding && is_about_sender(name.as_str()))
+            context.headers.iter().filter(|(name, _)| is_of_sender && is_about_sender(name.as_str()))
         {
             request.headers_mut().append(name, value.clone());
         }

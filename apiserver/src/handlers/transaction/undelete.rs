@@ -15,6 +15,7 @@ use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
 use access::GrantScope;
 use access::rbac::Attributes;
+use api_objects::images;
 use json_tree::json;
 use kinds::tree;
 use mvcc::{ChangeKind, Entry, Key, Revision, View};
@@ -45,7 +46,7 @@ struct RestoreSet {
     objects: Vec<GeneratedItem>,
     /// The keys of the objects so far, by their earlier uids.
     keys: BTreeMap<String, Key>,
-    /// The volumes of the claims, with their revisions if they exist.
+    /// The volumes of the claims and the records of images, with their revisions if they exist.
     volumes: Vec<(Key, Option<Revision>)>,
     warnings: Vec<String>,
     /// Whether this is a namespace whose tenants get its history back.
@@ -144,6 +145,8 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
     found.add_selected(context, reader, (kind, &key), is_last_state)?;
     if is_repeated {
         found.end_repetition(kind, name)?;
+    } else if resource == "namespaces" {
+        found.add_images(context, reader.now(), main)?;
     }
     Ok(found)
 }
@@ -289,6 +292,30 @@ impl RestoreSet {
                     self.select(context, entry)?;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Gives a namespace its pushed images in the same transaction, so that no pod asks a registry for their names.
+    fn add_images(&mut self, context: &Context, now: &View, namespace: &Entry) -> ApiResult<()> {
+        let key = &namespace.object.key;
+        let prefix = images::prefix(&key.name);
+        let maps = now.list("configmaps", Some("kube-system"), Some(("kube-system", &prefix)));
+        for entry in maps.take_while(|entry| entry.object.key.name.starts_with(&prefix)) {
+            let mut map = context.server.codec.stored_tree(&entry.object)?;
+            let record = images::Record::of(&map).filter(|record| record.belongs_to(&namespace.object.uid));
+            let Some(images::Record { image, .. }) = record else { continue };
+            if image.nodes.is_empty() {
+                self.warnings.push(format!(
+                    "{} lacks its pushed image {}, which the nodes no longer keep; push it again",
+                    shown(key),
+                    image.name
+                ));
+            }
+            tree::set(&mut map, "metadata.resourceVersion", entry.revision.to_string());
+            self.volumes.push((entry.object.key.clone(), Some(entry.revision)));
+            self.objects
+                .push(GeneratedItem { item: Item::Update(map), links: vec![Link::Namespace(key.clone())] });
         }
         Ok(())
     }

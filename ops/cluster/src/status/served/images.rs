@@ -46,5 +46,7 @@ pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
             _ => None,
         }
     };
-    Ok(Outcome::of(maps.iter().filter_map(Record::of).filter_map(finding)))
+    Ok(Outcome::of(
+        maps.iter().filter_map(Record::of).filter(|record| record.orphaned.is_none()).filter_map(finding),
+    ))
 }

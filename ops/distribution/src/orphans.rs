@@ -1,0 +1,66 @@
+//! The pushed images of deleted namespaces. Their nodes keep them as long as the data of deleted volumes, so that an application
+//! runs again after an undelete or a restore.
+//!
+//! The record stays longer than the blobs. Without it, the pods of a namespace that returns would look for the name in a public
+//! registry, where anyone may have published it.
+
+use std::time::Duration;
+
+use api_objects::images::Record;
+use jiff::Timestamp;
+
+/// Number of records of deleted namespaces. They do not count against the limit of pushed images, and the oldest go first.
+pub(crate) const ORPHANS_MAX: usize = 500;
+/// How long a record stays: four times the default of the history and of backups.
+const RECORD_AGE: Duration = Duration::from_hours(28 * 24);
+
+/// The next change of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// Its namespace is gone.
+    Mark,
+    /// A restore has brought its namespace back with the same uid.
+    Unmark,
+    /// The nodes may remove its blobs.
+    Release,
+    Delete,
+}
+
+/// `blob_age` is the time for which the nodes keep the blobs.
+pub(crate) fn fate(record: &Record, is_orphan: bool, blob_age: Duration, now: Timestamp) -> Option<Fate> {
+    let Some(since) = record.orphaned else { return is_orphan.then_some(Fate::Mark) };
+    let age = Duration::try_from(now.duration_since(since)).unwrap_or_default();
+    match record.image.nodes.is_empty() {
+        _ if !is_orphan => Some(Fate::Unmark),
+        false => (age >= blob_age).then_some(Fate::Release),
+        true => (age >= RECORD_AGE).then_some(Fate::Delete),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_blobs_stay_for_their_time_and_the_name_for_longer() {
+        let hour = |hour: i64| Timestamp::constant(hour * 3600, 0);
+        for (is_orphan, marked, nodes, now, expected) in [
+            (false, None, 2, 9999, None),
+            (true, None, 2, 9999, Some(Fate::Mark)),
+            (true, Some(1), 2, 0, None),
+            (true, Some(1), 2, 24, None),
+            (true, Some(1), 2, 25, Some(Fate::Release)),
+            (true, Some(1), 0, 672, None),
+            (true, Some(1), 0, 673, Some(Fate::Delete)),
+            (false, Some(1), 2, 9999, Some(Fate::Unmark)),
+        ] {
+            let mut record = Record { orphaned: marked.map(hour), ..Record::default() };
+            record.image.nodes = vec![String::new(); nodes];
+            assert_eq!(
+                fate(&record, is_orphan, Duration::from_hours(24), hour(now)),
+                expected,
+                "{marked:?} {nodes} {now}"
+            );
+        }
+    }
+}
