@@ -106,6 +106,11 @@ fn volumes_are_moved_cloned_restored_and_recovered() -> Result<()> {
 }
 
 #[test]
+fn volumes_and_images_come_back_by_each_route_with_an_undo() -> Result<()> {
+    play("way-back", 0)
+}
+
+#[test]
 fn volumes_of_a_driver_are_attached_staged_published_expanded_and_released() -> Result<()> {
     play("storage", 1)
 }
