@@ -25,7 +25,7 @@ use rustix::fs::FallocateFlags;
 use values::mountinfo;
 
 use super::changed;
-use super::geometry::{Format, headroom};
+use super::geometry::Format;
 use super::image::{self, Image, MOUNT};
 use super::leases::{self, Lease};
 use super::root::VolumeRoot;
@@ -92,7 +92,8 @@ pub struct Opened {
 impl Blueprint {
     /// The size for which the image is made.
     pub(super) fn capacity(self) -> u64 {
-        self.bytes.saturating_add(if self.stage == Stage::Incomplete { headroom(self.bytes) } else { 0 })
+        let filled = self.format.filter(|_| self.stage == Stage::Incomplete);
+        self.bytes.saturating_add(filled.map_or(0, |format| format.headroom(self.bytes)))
     }
 }
 
@@ -267,10 +268,11 @@ impl CopyDirectory {
 
     /// Writes all files to the disk, and then permits the use of the copy.
     pub(super) fn complete(&self) -> Result<(), VolumeError> {
+        let format = self.extent().map(|_| image::format(&self.path())).transpose()?;
         let complete = || {
             rustix::fs::syncfs(File::open(self.files())?)?;
-            if self.extent().is_some() {
-                self.add_ballast()?;
+            if let Some(format) = format {
+                self.add_ballast(format.headroom(self.size()))?;
             }
             fs::rename(self.path().join(INCOMPLETE), self.path().join(UNSERVED))?;
             sync(&self.path())
@@ -279,9 +281,9 @@ impl CopyDirectory {
     }
 
     /// Keeps pods out of the headroom. If they could fill it, the next copy would need more.
-    fn add_ballast(&self) -> io::Result<()> {
+    fn add_ballast(&self, bytes: u64) -> io::Result<()> {
         let added = File::create(self.path().join(BALLAST)).and_then(|file| {
-            let mut steps = 0..headroom(self.size()) / BALLAST_STEP;
+            let mut steps = 0..bytes / BALLAST_STEP;
             let allocated = steps.try_for_each(|step| {
                 rustix::fs::fallocate(&file, FallocateFlags::empty(), step * BALLAST_STEP, BALLAST_STEP)
             });

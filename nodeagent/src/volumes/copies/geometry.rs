@@ -69,6 +69,19 @@ impl Format {
         length.next_multiple_of(MIB)
     }
 
+    /// The additional size of an image that gets the files of another one.
+    ///
+    /// The files of a full volume do not fit into an equal image, because they arrive in another order. And an ext4 that was
+    /// enlarged from a small one has files where a new one has its journal, the reserve of the kernel and its inodes.
+    pub(super) fn headroom(self, bytes: u64) -> u64 {
+        let inodes = match self {
+            Self::Ext4 => bytes / 28,
+            // Its room for backups takes the rest.
+            Self::Xfs => bytes / 100,
+        };
+        ((bytes / 32).min(128 * MIB) + (bytes / 48).min(16 * MIB) + inodes).max(MIB)
+    }
+
     /// The program that formats an image, and its arguments. A discard would give the blocks back to the host. A new
     /// image reads as zeros, so nothing has to be cleared.
     pub(super) fn mkfs(self, bytes: u64) -> (&'static str, String) {
@@ -97,14 +110,6 @@ impl Format {
 /// The sum of sizes of the volumes whose images fit into `bytes`, unless the volumes are small. A volume of 1 GiB takes 13 % more.
 pub(super) fn sizes_within(bytes: u64) -> u64 {
     bytes / 114 * 100
-}
-
-/// The additional size of an image that gets the files of another one.
-///
-/// The files of a full volume do not fit into an equal image: they arrive in another order, and an ext4 that was enlarged has
-/// room for files where a new one has its journal.
-pub(super) fn headroom(bytes: u64) -> u64 {
-    (bytes / 32).clamp(MIB, 136 * MIB)
 }
 
 fn journal_bytes(bytes: u64) -> u64 {

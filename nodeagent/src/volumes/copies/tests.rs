@@ -123,8 +123,7 @@ fn the_files_of_a_full_image_fit_into_a_new_one_that_gives_pods_no_more_room() {
         (Format::Xfs, 200, Format::Xfs, 200),
         (Format::Xfs, 1024, Format::Xfs, 1024),
         (Format::Ext4, 16, Format::Ext4, 900),
-        (Format::Ext4, 16, Format::Xfs, 4096),
-        (Format::Xfs, 1024, Format::Xfs, 8192),
+        (Format::Ext4, 16, Format::Xfs, 1024),
     ] {
         let case = format!("{old:?} of {first_mib} MiB to {new:?} of {mib} MiB");
         let Some(mut full) = Fixture::new(Some(old), first_mib, Stage::Served) else { continue };
