@@ -263,9 +263,20 @@ impl Member {
 
     /// Keeps the last answers of this leader's quorum as its last contact, which counts until the next leader reports.
     pub(super) fn keep_contact(&self) {
-        let acked = self.metrics().borrow_watched().last_quorum_acked.map(|acked| acked.elapsed());
+        let acked = self.since_quorum();
         let mut heard = self.heard.lock().expect("no panic while the lock is held");
         *heard = (*heard).max(acked.and_then(|since| Instant::now().checked_sub(since)));
+    }
+
+    /// The time since a quorum last answered, if this member is the leader.
+    fn since_quorum(&self) -> Option<Duration> {
+        self.leads()?;
+        let now = self.metrics.borrow_watched();
+        // The engine records a quorum only when a follower answers. None does after a removal or a failed admission.
+        if now.membership_config.membership().get_joint_config().iter().flatten().eq([&self.id.0]) {
+            return Some(Duration::ZERO);
+        }
+        now.last_quorum_acked.map(|acked| acked.elapsed())
     }
 
     /// The engine forgets the answers of its quorum when it loses the lead, which can happen at any time.
@@ -285,11 +296,7 @@ impl Member {
         // A new leader was in contact with the last one, or was alone, until it has the first answers of its own quorum.
         let heard = *self.heard.lock().expect("no panic while the lock is held");
         let heard = heard.map(|heard| heard.elapsed());
-        let acked = self.leads().and_then(|_| {
-            let metrics = self.metrics();
-            let acked = metrics.borrow_watched().last_quorum_acked;
-            acked.map(|acked| acked.elapsed())
-        });
+        let acked = self.since_quorum();
         heard.into_iter().chain(acked).min().is_some_and(|since| since <= within)
     }
 

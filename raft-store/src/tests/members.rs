@@ -303,6 +303,31 @@ async fn a_leader_transfers_leadership_before_it_is_removed() {
     applied(&trio.stores[new], put("c", "two")).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_last_voter_is_in_contact_until_it_needs_another_one() {
+    let (wires, computers) = (Wires::default(), <[Computer; 3]>::default());
+    let voter = wires.boot(&computers[0], 1, Begin::NewCluster).await;
+    let keeps_contact = async || {
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        voter.in_contact(Duration::from_secs(5))
+    };
+    voter.admit(MemberId(2), "member-2").await.expect_err("it is not running");
+    assert!(keeps_contact().await, "after a failed admission");
+
+    let second = wires.boot(&computers[1], 2, Begin::Join).await;
+    voter.admit(MemberId(2), "member-2").await.expect("it runs");
+    voter.remove(MemberId(2)).await.expect("one is left");
+    wires.kill(&second, MemberId(2)).await;
+    assert!(keeps_contact().await, "after a removal");
+    applied(&voter, put("c", "alone")).await;
+    assert_eq!(read(&voter, "c").await.as_deref(), Some("alone"));
+
+    let _third = wires.boot(&computers[2], 3, Begin::Join).await;
+    voter.admit(MemberId(3), "member-3").await.expect("it runs");
+    wires.cut(MemberId(3));
+    assert!(!keeps_contact().await, "one of two is no quorum");
+}
+
 /// After the removal the remaining members need a quorum. Without one the change could not even be undone.
 #[tokio::test(start_paused = true)]
 async fn a_member_that_the_quorum_needs_is_not_removed() {
