@@ -71,6 +71,10 @@ mkdir partial
 cp scheduled/*.* partial/
 shows '*the backups of shop/data are missing*' ends 10 admin backup verify "$FOLDER/partial"
 
+# The restore of a lost cluster names the images that it cannot bring back.
+once '*' backup export-keys keys
+once '*pushed image docker.io/library/shop:1 for shop*' restore --cluster --from scheduled --keys keys --at latest --dry-run
+
 # The node has kept the exact data of the moment, and the image.
 remove namespace shop
 volumes_are_gone

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_objects::images::Record;
 use api_objects::rehearsal::{confine, refusal};
 use api_objects::tree::{at, entries_at, list_at, remove, set, str_at};
 use json_tree::{Value, json};
@@ -170,6 +171,22 @@ impl<'a> Plan<'a> {
             };
             self.effect(key, &effect);
             return Fate::LeftOut;
+        }
+        let record =
+            Record::of(object).filter(|record| &*key.namespace == "kube-system" && record.orphaned.is_none());
+        if let Some(Record { image, .. }) = record {
+            let owner = if image.namespace.is_empty() { "all namespaces" } else { &image.namespace };
+            let what = format!(
+                "the record of the pushed image {} for {owner}, which is not in the backups",
+                image.name
+            );
+            self.change(
+                key,
+                &format!(
+                    "is left out: it is {what}; pods ask a registry for that name until you push or load it"
+                ),
+            );
+            self.effect(key, &format!("is {what}; push it again unless one of its nodes still has its disk"));
         }
         match (&*key.namespace, &*key.name) {
             ("kube-system", apiserver::SETTINGS_NAME) => {
