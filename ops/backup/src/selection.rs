@@ -22,7 +22,6 @@ use restoration::{Decision, Refusal, State, Way, shown};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::sources::Bound;
-pub use self::sources::{DataSource, KeptCopy};
 use crate::history;
 use crate::moment::Moment;
 use crate::past::Past;
@@ -55,6 +54,30 @@ pub struct RestoredClaim {
     /// Where its data comes from.
     #[serde(default)]
     pub source: DataSource,
+}
+
+/// Where the data of a restored claim comes from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum DataSource {
+    /// The newest backup that is not after the moment.
+    #[default]
+    Backup,
+    /// The volume switches to a copy that its node keeps.
+    Kept(KeptCopy),
+    /// The deleted volume comes back with the right copy, which was last changed at this time.
+    Returning(Timestamp),
+    /// The claim keeps its data, because the restore that is undone has not replaced it, or was undone before.
+    Present,
+}
+
+/// A copy on the node of its volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptCopy {
+    /// As in [`api_objects::copies::Place`].
+    pub copy: Option<String>,
+    /// No file has changed after this time.
+    pub changed: Timestamp,
 }
 
 /// What happens to an object that differs.

@@ -12,10 +12,9 @@ use api_objects::{directories, kept};
 use jiff::Timestamp;
 use json_tree::Value;
 use raft_store::Key;
-use serde::{Deserialize, Serialize};
 
 use super::volumes::{CLAIMS, VOLUMES, node_of, tree};
-use super::{Plan, RestoredClaim, States};
+use super::{DataSource, KeptCopy, Plan, RestoredClaim, States};
 
 /// The states of the data that a restore may take from a node.
 #[derive(Clone, Copy, Debug)]
@@ -24,30 +23,6 @@ pub(crate) struct Bound {
     pub(crate) time: Timestamp,
     /// The revision that the user has named.
     pub(crate) revision: Option<u64>,
-}
-
-/// Where the data of a restored claim comes from.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum DataSource {
-    /// The newest backup that is not after the moment.
-    #[default]
-    Backup,
-    /// The volume switches to a copy that its node keeps.
-    Kept(KeptCopy),
-    /// The deleted volume comes back with the right copy, which was last changed at this time.
-    Returning(Timestamp),
-    /// The claim keeps its data, because the restore that is undone has not replaced it, or was undone before.
-    Present,
-}
-
-/// A copy on the node of its volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptCopy {
-    /// As in [`Place`].
-    pub copy: Option<String>,
-    /// No file has changed after this time.
-    pub changed: Timestamp,
 }
 
 /// The volume of a claim that has the same one after the restore as at the moment.
