@@ -111,6 +111,11 @@ fn volumes_and_images_come_back_by_each_route_with_an_undo() -> Result<()> {
 }
 
 #[test]
+fn random_operators_get_the_data_that_a_model_expects() -> Result<()> {
+    play("operators", 1)
+}
+
+#[test]
 fn volumes_of_a_driver_are_attached_staged_published_expanded_and_released() -> Result<()> {
     play("storage", 1)
 }
