@@ -318,6 +318,13 @@ impl CopyDirectory {
             return Err(CopyError::InUse { copy: self.place.directory() }.into());
         }
         self.put_away(now)?;
+        // The call is repeated if the Node object could not be written, and gives the directory a new time.
+        if self.place.copy.is_some()
+            && self.stage()? == Stage::Absent
+            && let Ok(Some(kept)) = self.root().deleted_of(&self.place.directory(), volume)
+        {
+            changed::record(&self.root.join(kept.file()), changed::read(&self.root, &kept), now);
+        }
         let renamed = self.root().set_aside(&self.place.directory(), volume, now);
         renamed.map_err(VolumeError::io("rename", &self.path()))
     }

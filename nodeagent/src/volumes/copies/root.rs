@@ -162,9 +162,14 @@ impl VolumeRoot<'_> {
         if self.0.join(name).try_exists()? {
             return Ok(true);
         }
-        let is_its = |deleted: &DeletedVolume| deleted.place.directory() == name && deleted.may_go_to(volume);
-        let Some(deleted) = self.deleted()?.into_iter().rfind(is_its) else { return Ok(false) };
+        let Some(deleted) = self.deleted_of(name, volume)? else { return Ok(false) };
         self.rename(&deleted.file(), name).map(|()| true)
+    }
+
+    /// The deleted directory that the volume would get back.
+    pub(super) fn deleted_of(self, name: &str, volume: &Value) -> io::Result<Option<DeletedVolume>> {
+        let is_its = |deleted: &DeletedVolume| deleted.place.directory() == name && deleted.may_go_to(volume);
+        Ok(self.deleted()?.into_iter().rfind(is_its))
     }
 
     pub(super) fn rename(self, from: &str, to: &str) -> io::Result<()> {

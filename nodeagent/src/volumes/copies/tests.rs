@@ -173,6 +173,21 @@ fn a_deleted_image_keeps_only_its_files_and_is_allocated_again_when_it_returns()
 }
 
 #[test]
+fn a_copy_that_is_set_aside_again_keeps_the_time_of_its_last_change() {
+    for format in [None, Some(Format::Ext4)] {
+        let Some(one) = Fixture::new(format, 1, Stage::Served) else { return };
+        one.write();
+        let written = one.copy.files().metadata().unwrap().ctime();
+        let [first, second] = [5, 9].map(|now| {
+            one.copy.set_aside(&json!({"spec": {"claimRef": {"uid": "a"}}}), now).unwrap();
+            super::changed::read(&one.copy.root, &one.copy.root().deleted().unwrap()[0])
+        });
+        assert!(first.as_second() >= written);
+        assert_eq!(first, second);
+    }
+}
+
+#[test]
 fn an_image_that_is_still_open_elsewhere_gets_no_second_device() {
     let Some(one) = Fixture::new(Some(Format::Ext4), 1, Stage::Served) else { return };
     let held = File::create(one.copy.files().join("file")).unwrap();
