@@ -18,7 +18,7 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::time::{Instant, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
 use flate2::read::GzDecoder;
@@ -217,6 +217,14 @@ fn start(archive: &Path, folder: &Path) -> Result<Server> {
     let mut server = Server::new(folder, "data");
     std::fs::create_dir(&server.data)?;
     unpack(archive, &server.data)?;
+    let generations = std::fs::read_dir(server.data.join("server/history")).into_iter().flatten().flatten();
+    for extent in generations.map(|generation| generation.path().join("extent")).filter(|file| file.exists())
+    {
+        // The history would expire a week after it was recorded. The last number is the time of its end.
+        let recorded = std::fs::read_to_string(&extent)?;
+        let (rest, _) = recorded.rsplit_once(' ').context("an extent has several numbers")?;
+        std::fs::write(extent, format!("{rest} {}\n", UNIX_EPOCH.elapsed()?.as_micros()))?;
+    }
     // The load balancer would write the status of stored Services before they are compared.
     let flags = ["--name", "first", "--disable", "servicelb"];
     server.spawn(server.with_flags(&[flags, LOOPBACK].concat())?)?;
