@@ -198,11 +198,12 @@ async fn request_metrics_have_upstream_names() {
             "component=\"apiserver\",dry_run=\"\",group=\"\",resource=\"configmaps\",scope=\"namespace\",subresource=\"\",verb=\"{verb}\",version=\"v1\""
         )
     };
-    // The server itself may be creating its identity lease.
+    // The server itself may be reading or creating its identity lease.
+    let reading = "apiserver_current_inflight_requests{request_kind=\"readOnly\"} 1\n";
     let idle = "apiserver_current_inflight_requests{request_kind=\"mutating\"} 0\n";
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
     let mut text = server.text("/metrics").await;
-    while !text.contains(idle) && std::time::Instant::now() < deadline {
+    while !(text.contains(idle) && text.contains(reading)) && std::time::Instant::now() < deadline {
         tokio::task::yield_now().await;
         text = server.text("/metrics").await;
     }
@@ -210,7 +211,7 @@ async fn request_metrics_have_upstream_names() {
         format!("apiserver_request_total{{code=\"200\",{}}} 2\n", labels("LIST")),
         format!("apiserver_request_duration_seconds_count{{{}}} 2\n", labels("LIST")),
         format!("apiserver_longrunning_requests{{{}}} 1\n", labels("WATCH")),
-        "apiserver_current_inflight_requests{request_kind=\"readOnly\"} 1\n".to_owned(),
+        reading.to_owned(),
         idle.to_owned(),
         "apiserver_storage_objects{resource=\"namespaces\"} 4\n".to_owned(),
         "apiserver_audit_error_total{plugin=\"log\"} 0\n".to_owned(),
