@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn the_node_is_told_about_a_copy_but_not_about_a_foreign_path() {
         let mut volume = released();
-        Place { volume: "pvc-a".to_owned(), copy: Some("a1".to_owned()) }.assign(&mut volume, "n");
+        Place::parse("pvc-a_a1").unwrap().assign(&mut volume, "n");
         let (_, marked) = written(&volume, None, &node("1", ""));
         assert_eq!(written(&marked, None, &node("1", "")).0, Some(json!("pvc-a")));
         set(&mut volume, "spec.local.path", "/data");

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use values::quantity::{Format, Quantity};
 
 use crate::directories::{self, HOSTNAME, ROOT, annotation};
+use crate::ids::{CopyId, VolumeName};
 use crate::tree::{remove, set, str_at};
 
 /// The setting of the cluster that makes new volumes copies of the type `local` with a size, and its default.
@@ -43,9 +44,9 @@ const FILES: &str = "mount/data";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Place {
     /// The name of the PersistentVolume.
-    pub volume: String,
+    pub volume: VolumeName,
     /// The id of the copy. `None` is the directory of a volume of the type hostPath, all of which belongs to its pods.
-    pub copy: Option<String>,
+    pub copy: Option<CopyId>,
 }
 
 /// The room for volumes on a node.
@@ -67,17 +68,17 @@ impl Place {
     pub fn of(volume: &Value) -> Option<Self> {
         let name = str_at(volume, "metadata.name");
         if directories::directory(volume).is_some() {
-            return Some(Self { volume: name.to_owned(), copy: None });
+            return Some(Self { volume: VolumeName::new(name), copy: None });
         }
         let below = str_at(volume, "spec.local.path").strip_prefix(ROOT)?.strip_prefix('/')?;
         let place = Self::parse(below.strip_suffix(FILES)?.strip_suffix('/')?)?;
-        (directories::is_own(volume) && place.volume == name && place.copy.is_some()).then_some(place)
+        (directories::is_own(volume) && *place.volume == *name && place.copy.is_some()).then_some(place)
     }
 
     /// Reads a result of [`Self::directory`].
     pub fn parse(directory: &str) -> Option<Self> {
         let (volume, copy) = directory.split_once('_').map_or((directory, None), |(a, b)| (a, Some(b)));
-        Some(Self { volume: volume.to_owned(), copy: copy.map(str::to_owned) }).filter(Self::is_valid)
+        Some(Self { volume: VolumeName::new(volume), copy: copy.map(CopyId::new) }).filter(Self::is_valid)
     }
 
     /// Whether [`Self::directory`] is one plain file name.
@@ -87,7 +88,7 @@ impl Place {
 
     /// The name of its directory in [`ROOT`].
     pub fn directory(&self) -> String {
-        self.copy.as_ref().map_or_else(|| self.volume.clone(), |copy| format!("{}_{copy}", self.volume))
+        self.copy.as_ref().map_or_else(|| self.volume.to_string(), |copy| format!("{}_{copy}", self.volume))
     }
 
     /// The directory that pods see, relative to [`ROOT`].
@@ -148,7 +149,7 @@ mod tests {
     fn a_volume_names_the_copy_that_it_was_assigned() {
         let mut volume = json!({"metadata": {"name": "pvc-u", "annotations": {PROVISIONED_BY: PROVISIONER}}});
         for copy in [None, Some("first"), Some("a1"), None] {
-            let place = Place { volume: "pvc-u".to_owned(), copy: copy.map(str::to_owned) };
+            let place = Place { volume: VolumeName::new("pvc-u"), copy: copy.map(CopyId::new) };
             place.assign(&mut volume, "host");
             assert_eq!(Place::of(&volume), Some(place));
             assert_eq!(directories::hostname(&volume), "host");

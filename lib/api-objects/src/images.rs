@@ -4,8 +4,11 @@
 
 pub mod manifest;
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
 use jiff::Timestamp;
-use json_tree::Value;
+use json_tree::{Value, json};
 use serde::{Deserialize, Serialize};
 
 /// The path of the endpoints in the API.
@@ -105,6 +108,23 @@ pub struct Record {
     pub orphaned: Option<Timestamp>,
     /// All its blobs.
     pub blobs: Vec<Blob>,
+    /// The directory or URL of backups that have all its blobs. If no node has the image, a server takes it from there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<PathBuf>,
+    /// What the name meant before the last restores, the latest first. The nodes keep these for an undo.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<Replaced>,
+}
+
+/// An image whose name a restore has given to an earlier one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replaced {
+    /// The digest of its manifest or index.
+    pub digest: String,
+    /// The nodes that keep it.
+    pub nodes: Vec<String>,
+    /// When it was replaced.
+    pub since: Timestamp,
 }
 
 /// An image that other nodes have, as a server describes it to a node.
@@ -139,16 +159,51 @@ impl Record {
         serde_json::from_str(map["data"]["record"].as_str()?).ok()
     }
 
+    /// The ConfigMap with this name.
+    pub fn config_map(&self, name: &str) -> Value {
+        // A directory whose name is no UTF-8 cannot come from JSON.
+        let text = serde_json::to_string(self).expect("a record is plain data");
+        let label = if self.orphaned.is_some() { ORPHANED } else { "pushed" };
+        let metadata = json!({"namespace": "kube-system", "name": name, "labels": {LABEL: label}});
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"record": text}})
+    }
+
+    /// The images that nodes keep for this record, each as its digest and these nodes.
+    pub fn kept(&self) -> impl Iterator<Item = (&str, &[String])> {
+        let replaced = self.replaced.iter().map(|one| (one.digest.as_str(), one.nodes.as_slice()));
+        [(self.image.digest.as_str(), self.image.nodes.as_slice())].into_iter().chain(replaced)
+    }
+
     /// Whether the namespace with this uid gets the image.
     pub fn belongs_to(&self, uid: &str) -> bool {
         self.namespace_uid == uid || self.former_uids.iter().any(|former| former == uid)
     }
 
+    /// Its namespace and name, for a message.
+    pub fn label(&self) -> String {
+        let Image { namespace, name, .. } = &self.image;
+        format!("{}/{name}", if namespace.is_empty() { "*" } else { namespace })
+    }
+
+    /// Whether one of the results of [`named_in`] means this image, by its tag or by its digest.
+    pub fn is_among(&self, names: &BTreeSet<String>) -> bool {
+        names
+            .iter()
+            .any(|name| *name == self.image.name || name.ends_with(&format!("@{}", self.image.digest)))
+    }
+
+    /// Gives the image to the undeleted form of its namespace.
+    pub fn pass_to(&mut self, uid: &str) {
+        if self.namespace_uid != uid {
+            self.former_uids.insert(0, std::mem::replace(&mut self.namespace_uid, uid.to_owned()));
+            self.former_uids.truncate(FORMER_UIDS_MAX);
+        }
+    }
+
     /// Gives the record in a ConfigMap to the undeleted form of its namespace. `None` if it is no record.
     pub fn pass_on(map: &mut Value, uid: &str) -> Option<()> {
         let mut record = Self { orphaned: None, ..Self::of(map)? };
-        record.former_uids.insert(0, std::mem::replace(&mut record.namespace_uid, uid.to_owned()));
-        record.former_uids.truncate(FORMER_UIDS_MAX);
+        record.pass_to(uid);
         map["data"]["record"] = serde_json::to_string(&record).ok()?.into();
         map["metadata"]["labels"][LABEL] = "pushed".into();
         Some(())
@@ -158,6 +213,31 @@ impl Record {
 /// The beginning of the names of the records of a namespace, or of those for all namespaces if the name is empty.
 pub fn prefix(namespace: &str) -> String {
     if namespace.is_empty() { format!("{PUSHED}all.") } else { format!("{PUSHED}in-{namespace}.") }
+}
+
+/// The name with which containerd stores an image: with its registry and its tag.
+pub fn complete(name: &str) -> String {
+    let (first, rest) = name.split_once('/').unwrap_or(("", name));
+    let tag = if rest.contains([':', '@']) { "" } else { ":latest" };
+    match first {
+        "" | "docker.io" | "index.docker.io" if !rest.contains('/') => {
+            format!("docker.io/library/{rest}{tag}")
+        }
+        "index.docker.io" => format!("docker.io/{rest}{tag}"),
+        _ if first.contains(['.', ':']) || first == "localhost" => format!("{name}{tag}"),
+        _ => format!("docker.io/{name}{tag}"),
+    }
+}
+
+/// The complete names of the images in a pod, or in the template of pods that any other object has.
+pub fn named_in(object: &Value) -> BTreeSet<String> {
+    let (mut names, mut open) = (BTreeSet::new(), vec![&object["spec"]]);
+    while let Some(value) = open.pop() {
+        names.extend(value["image"].as_str().or(value["image"]["reference"].as_str()).map(complete));
+        open.extend(value.as_array().into_iter().flatten());
+        open.extend(value.as_object().into_iter().flatten().map(|(_, inner)| inner));
+    }
+    names
 }
 
 /// Whether a text is a digest in the only form that is accepted.

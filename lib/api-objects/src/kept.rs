@@ -1,24 +1,79 @@
 //! The copies that a node keeps after their volume was deleted or got another copy, as a source for a restore.
 //!
-//! Such a copy has the data of every moment from its last change until it was set aside. The list of a node only confirms what
-//! the earlier versions of a volume say, so a node cannot attract a volume by listing it.
+//! Such a copy has the data of every moment from its last change until it was set aside. The volume records which copies it
+//! has had, and the list of a node only confirms them, so a node cannot attract a volume by listing it.
 
 use jiff::Timestamp;
 use json_tree::Value;
+use serde::{Deserialize, Serialize};
 
-use crate::copies::Place;
-use crate::directories::annotation;
+use crate::copies::{Place, STRAY};
+use crate::directories::{self, annotation};
+use crate::ids::CopyId;
 
 /// Annotation of a Node, as [`listing`] writes it.
 pub const COPIES: &str = "kontiki.local/kept-copies";
-/// Annotation of a volume: the revisions whose restore undoes an earlier restore, separated by commas. At each of them, the
-/// volume named the copy that was then replaced.
-const UNDO: &str = "kontiki.local/undo-revisions";
+/// Annotation of a volume: [`Lineage::former`] in JSON.
+pub const FORMER: &str = "kontiki.local/former-copies";
 
 /// Copies in [`COPIES`]. They add about 7 KiB to the Node object.
 const LISTED_MAX: usize = 100;
-/// Revisions in [`UNDO`]: enough for a search for the right moment.
-const UNDO_MAX: usize = 32;
+/// Copies in [`FORMER`]: enough for a search for the right moment. They add about 5 KiB to the volume.
+const FORMER_MAX: usize = 32;
+
+/// One copy of a volume on one host.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CopyAt {
+    /// The host name label of the node.
+    pub host: String,
+    /// As in [`Place`].
+    pub copy: Option<CopyId>,
+}
+
+/// The copies that one version of a volume has had.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lineage {
+    /// The copy that it names.
+    pub named: CopyAt,
+    /// The earlier ones, the newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former: Vec<FormerCopy>,
+}
+
+/// A copy that a move, a restore or a recovery has replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FormerCopy {
+    /// Where it was.
+    #[serde(flatten)]
+    pub at: CopyAt,
+    /// When the volume switched to the next copy.
+    pub until: Timestamp,
+    /// The instant whose data the next copy began with. `None` after a move, which loses nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewound_to: Option<Timestamp>,
+    /// A restore of this revision gives the volume this copy back, with all that was written to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo_revision: Option<u64>,
+}
+
+impl Lineage {
+    /// `None` if the volume is no built-in one.
+    pub fn of(volume: &Value) -> Option<Self> {
+        let named = CopyAt { host: directories::hostname(volume).to_owned(), copy: Place::of(volume)?.copy };
+        Some(Self { named, former: former(volume) })
+    }
+}
+
+/// Adds the newest of the former copies to a volume.
+pub fn record_former(volume: &mut Value, newest: FormerCopy) {
+    let all = Vec::from_iter([newest].into_iter().chain(former(volume)).take(FORMER_MAX));
+    volume["metadata"]["annotations"][FORMER] = serde_json::to_string(&all).expect("plain data").into();
+}
+
+fn former(volume: &Value) -> Vec<FormerCopy> {
+    annotation(volume, FORMER).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
 
 /// The value of [`COPIES`] for copies with the times of their last changes, the newest first.
 pub fn listing<'a>(kept: impl Iterator<Item = (&'a Place, Timestamp)>) -> Option<String> {
@@ -35,15 +90,8 @@ pub fn last_change(node: &Value, place: &Place) -> Option<Timestamp> {
     Timestamp::from_millisecond(milliseconds.parse().ok()?).ok()
 }
 
-/// Records that a restore has replaced the copy that the volume named at a revision.
-pub fn record_undo(volume: &mut Value, revision: u64) {
-    let newest = revision.to_string();
-    let earlier = annotation(volume, UNDO).into_iter().flat_map(|all| all.split(','));
-    let all = Vec::from_iter([newest.as_str()].into_iter().chain(earlier).take(UNDO_MAX)).join(",");
-    volume["metadata"]["annotations"][UNDO] = all.into();
-}
-
-/// Whether [`record_undo`] was called with this revision.
-pub fn is_undo(volume: &Value, revision: u64) -> bool {
-    annotation(volume, UNDO).is_some_and(|all| all.split(',').any(|one| one.parse() == Ok(revision)))
+/// Whether a node has a copy that was replaced while the node was away.
+pub fn is_stray(node: &Value, place: &Place) -> bool {
+    let directory = place.directory();
+    annotation(node, STRAY).is_some_and(|all| all.split(',').any(|one| one == directory))
 }

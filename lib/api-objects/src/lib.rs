@@ -5,6 +5,7 @@
 
 pub mod copies;
 pub mod directories;
+pub mod ids;
 pub mod images;
 pub mod kept;
 pub mod lean;

@@ -7,6 +7,7 @@ use json_tree::{Value, json};
 
 use crate::copies::{FILE_SYSTEM, Place, RECOVER};
 use crate::directories::{HOSTNAME, PROVISIONED_BY, PROVISIONER, annotation};
+use crate::ids::{CopyId, VolumeName};
 use crate::tree::{at, entries_at, set, str_at, strings_at};
 
 /// Annotation of a claim: the scheduler has chosen a node, so that a volume may be created.
@@ -114,7 +115,7 @@ pub fn volume_name(claim: &Value) -> String {
 
 /// The volume for a claim. Without a copy, it is a directory of the type hostPath.
 pub fn volume(claim: &Value, class: &Value, hostname: &str, copy: Option<&str>) -> Value {
-    let place = Place { volume: volume_name(claim), copy: copy.map(str::to_owned) };
+    let place = Place { volume: VolumeName::new(volume_name(claim)), copy: copy.map(CopyId::new) };
     let policy = at(class, "reclaimPolicy").and_then(Value::as_str).unwrap_or("Delete");
     let mut volume = json!({
         "apiVersion": "v1",
