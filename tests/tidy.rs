@@ -38,7 +38,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log. Only
 /// the binary depends on `ops/local` and `ops/migrate`, and no component depends on a crate in `ops/`.
-const EDGES: [(&str, &[&str]); 43] = [
+const EDGES: [(&str, &[&str]); 44] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
@@ -50,6 +50,7 @@ const EDGES: [(&str, &[&str]); 43] = [
     ("lib/panics", &["values"]),
     ("lib/process-metrics", &["k8s", "values"]),
     ("lib/listener", &[]),
+    ("lib/restore-plan", &["api-objects", "json-tree"]),
     ("lib/values", &["json-tree"]),
     ("lib/volume-data", &["api-objects"]),
     ("raft-store/mvcc", &["proto"]),
@@ -76,6 +77,7 @@ const EDGES: [(&str, &[&str]); 43] = [
             "process-metrics",
             "raft-store",
             "restoration",
+            "restore-plan",
             "values",
         ],
     ),
@@ -102,7 +104,16 @@ const EDGES: [(&str, &[&str]); 43] = [
     ("netproxy/ingress", &["json-tree", "listener", "netproxy", "process-metrics", "runtime", "values"]),
     (
         "ops/backup",
-        &["access", "api-objects", "apiserver", "command", "json-tree", "raft-store", "restoration"],
+        &[
+            "access",
+            "api-objects",
+            "apiserver",
+            "command",
+            "json-tree",
+            "raft-store",
+            "restoration",
+            "restore-plan",
+        ],
     ),
     (
         "ops/distribution",
@@ -110,8 +121,10 @@ const EDGES: [(&str, &[&str]); 43] = [
             "access",
             "api-objects",
             "apiserver",
+            "command",
             "json-tree",
             "kontiki-backup",
+            "kontiki-volumes",
             "nodeagent",
             "raft-store",
             "runtime",
@@ -128,6 +141,7 @@ const EDGES: [(&str, &[&str]); 43] = [
             "json-tree",
             "kontiki-backup",
             "raft-store",
+            "restore-plan",
             "runtime",
             "values",
             "volume-data",
@@ -272,6 +286,7 @@ const EDGES: [(&str, &[&str]); 43] = [
             "netproxy",
             "nodeagent",
             "raft-store",
+            "restore-plan",
             "runtime",
             "values",
             "volume-data",
@@ -280,12 +295,13 @@ const EDGES: [(&str, &[&str]); 43] = [
 ];
 
 /// Files and folders with pure code, which has no effects, and words that pure code does not contain.
-const PURE: [&str; 26] = [
+const PURE: [&str; 27] = [
     "chaos/suite/src/check",
     "chaos/suite/src/report",
     "lib/api-objects/src",
     "lib/cron/src",
     "netproxy/acme/src/ledger.rs",
+    "lib/restore-plan/src",
     "lib/values/src",
     "raft-store/mvcc/src",
     "apiserver/cel/src",

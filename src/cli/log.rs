@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// The crates of this project, as targets of log messages. A filter matches the beginning of a target, so `kontiki` also selects
 /// the crates in `ops/`, whose names begin with it.
-const OWN: [&str; 27] = [
+const OWN: [&str; 28] = [
     "kontiki",
     "access",
     "acme",
@@ -35,6 +35,7 @@ const OWN: [&str; 27] = [
     "process_metrics",
     "raft_store",
     "restoration",
+    "restore_plan",
     "runtime",
     "schema",
     "values",
