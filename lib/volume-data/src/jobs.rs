@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use api_objects::ids::SnapshotId;
 use serde::{Deserialize, Serialize};
 
 use crate::orders::{RepositoryKey, Stillness};
@@ -32,7 +33,7 @@ pub enum Job {
         /// Opens the repository.
         key: RepositoryKey,
         /// The id of the snapshot.
-        snapshot: String,
+        snapshot: SnapshotId,
     },
     /// Writes the files of a volume for [`Job::Receive`].
     Send {
@@ -100,12 +101,26 @@ pub enum Task {
     /// Removes snapshots, marks the packs that are no longer used, and deletes those that were marked long enough ago.
     Prune {
         /// The ids of the snapshots to remove.
-        forget: Vec<String>,
+        forget: Vec<SnapshotId>,
         /// How long a pack stays marked; see [`PRUNE_GRACE`].
         grace: Duration,
     },
-    /// Reads and checks all data, and lists the snapshots.
-    Verify,
+    /// Checks that no snapshot lacks any of its data, reads a share of that data, and lists the snapshots.
+    Verify(Share),
+}
+
+/// One of several parts of about equal size, into which the ids of packs or blobs divide the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Share {
+    /// Counts from 0.
+    pub number: u32,
+    /// The number of parts.
+    pub of: u32,
+}
+
+impl Share {
+    /// All data.
+    pub const ALL: Self = Self { number: 0, of: 1 };
 }
 
 impl std::fmt::Debug for Task {
@@ -114,7 +129,7 @@ impl std::fmt::Debug for Task {
             Self::Init { .. } => "Init",
             Self::Snapshots => "Snapshots",
             Self::Prune { .. } => "Prune",
-            Self::Verify => "Verify",
+            Self::Verify(_) => "Verify",
         })
     }
 }

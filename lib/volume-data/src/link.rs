@@ -7,14 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 
 use bytes::Bytes;
 
-use crate::failure::{Context as _, Result};
+use crate::failure::{Context as _, Error, Result};
 use crate::frames::{self, Frame};
 use crate::orders::{Message, Progress};
 use crate::requests::{Action, Reply, Request};
 
 /// Data frames that are read ahead.
 const QUEUED_MAX: usize = 4;
-const CLOSED: &str = "the connection to the server has ended";
 
 pub(crate) struct Link {
     output: Mutex<File>,
@@ -63,7 +62,7 @@ impl Link {
     /// Returns when the files no longer change.
     pub fn hold(&self) -> Result<()> {
         self.say(Message::Hold)?;
-        lock(&self.held).recv().map_err(|_| CLOSED.to_owned())
+        lock(&self.held).recv().map_err(|_| Error::Closed)
     }
 
     /// Whether the parent has stopped reading, which cancels the job.
@@ -88,20 +87,26 @@ impl Link {
         Progress { bytes: if total == 0 { bytes } else { bytes.min(total) }, total }
     }
 
-    /// Sends a request, and returns the content of the reply. `None` is a missing file.
-    pub fn request(&self, repository: usize, action: Action, content: &[Bytes]) -> Result<Option<Bytes>> {
+    /// Sends a request, and returns the content of the reply. `None` is a missing file. `operation` describes it in an error.
+    pub fn request(
+        &self,
+        operation: &str,
+        repository: usize,
+        action: Action,
+        content: &[Bytes],
+    ) -> Result<Option<Bytes>> {
         // The lock lets one thread at a time have a request under way.
         let data = lock(&self.data);
         let request = Request { repository, action, bytes: content.iter().map(Bytes::len).sum() };
-        self.write_request(&request, content).map_err(|_| CLOSED)?;
-        let head = data.recv().map_err(|_| CLOSED)?;
+        self.write_request(&request, content).map_err(|_| Error::Closed)?;
+        let head = data.recv().map_err(|_| Error::Closed)?;
         match serde_json::from_slice(&head).cannot("read the reply of the server")? {
             Reply::Missing => Ok(None),
-            Reply::Failed(reason) => Err(reason),
+            Reply::Failed(reason) => Err(Error::Destination { operation: operation.to_owned(), reason }),
             Reply::Content(bytes) => {
                 let mut content = Vec::with_capacity(bytes);
                 while content.len() < bytes {
-                    content.extend_from_slice(&data.recv().map_err(|_| CLOSED)?);
+                    content.extend_from_slice(&data.recv().map_err(|_| Error::Closed)?);
                 }
                 Ok(Some(content.into()))
             }
@@ -136,7 +141,7 @@ impl Link {
 impl Read for Stream<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.unread.is_empty() {
-            self.unread = lock(&self.link.data).recv().map_err(|_| io::Error::other(CLOSED))?;
+            self.unread = lock(&self.link.data).recv().map_err(|_| io::Error::other(Error::Closed))?;
         }
         let part = self.unread.split_to(self.unread.len().min(buffer.len()));
         buffer[..part.len()].copy_from_slice(&part);

@@ -4,6 +4,7 @@
 //! that stream. The end of the stream cancels the order.
 
 use api_objects::copies::Place;
+use api_objects::ids::SnapshotId;
 use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -28,7 +29,7 @@ pub enum Order {
         /// Opens the repository.
         key: RepositoryKey,
         /// The id of the snapshot.
-        snapshot: String,
+        snapshot: SnapshotId,
     },
     /// Sends the files of a copy in data frames, for the order `Receive` of a node.
     Send {
@@ -37,6 +38,15 @@ pub enum Order {
         /// How the last pass gets a state that does not change.
         stillness: Stillness,
     },
+    /// The same for a copy that no volume names. The node keeps it as before.
+    SendKept {
+        /// The copy.
+        place: Place,
+        /// The order fails if its last change is another one; `None` for a copy that was never set aside.
+        changed: Option<Timestamp>,
+    },
+    /// Finds [`Outcome::last_change`] of the copy that a volume names.
+    LastChange(Place),
     /// Fills a new copy from the data frames of the order `Send`. It is done when all files are on the disk.
     Receive(Target),
     /// Is done when no pod of the node has the copy. The volume is locked before, so that none gets it afterwards.
@@ -104,6 +114,8 @@ pub enum Message {
     Done(Outcome),
     /// The last message of an order that has failed, with the reason for the user.
     Failed(String),
+    /// The same from a worker of the server that has read a repository, and found that it is not whole.
+    Damaged(String),
 }
 
 /// How far an order has come.
@@ -125,13 +137,16 @@ pub struct Outcome {
     pub pause_ms: u64,
     /// What the user should know, such as a hook that failed and was allowed to.
     pub warnings: Vec<String>,
+    /// No file has changed after this time. `None` if the node cannot tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_change: Option<Timestamp>,
 }
 
 /// One backup of one volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     /// The id in the repository.
-    pub id: String,
+    pub id: SnapshotId,
     /// The instant that it shows.
     pub time: Timestamp,
     /// The size of its files.

@@ -45,6 +45,9 @@ pub enum Error {
     /// The worker or its node has reported this reason.
     #[error("{0}")]
     Failed(String),
+    /// The repository is not whole.
+    #[error("{0}")]
+    Damaged(String),
     /// The process of the worker could not be started.
     #[error("cannot start the volume worker: {0}")]
     Start(io::Error),
@@ -204,6 +207,7 @@ impl Peer<'_> {
                 Frame::Control(Message::Hold) if self.holds == Holds::Granted => {
                     self.send(Frame::Control(Message::Held)).await?;
                 }
+                Frame::Control(Message::Damaged(reason)) => return Err(Error::Damaged(reason)),
                 Frame::Control(Message::Hold) => return Err(Error::Refused("this order has no pause")),
                 Frame::Control(_) => {}
             }

@@ -15,13 +15,14 @@ use std::process::Command;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
+use api_objects::ids::SnapshotId;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::trees::{Description, describe};
 use crate::frames::Frame;
 use crate::instant::Tuning;
-use crate::jobs::{BackupVolume, Job, PAUSE_MAX, Scratch, Source, Task};
+use crate::jobs::{BackupVolume, Job, PAUSE_MAX, Scratch, Share, Source, Task};
 use crate::orders::{Message, Outcome, RepositoryKey};
 use crate::server::{self, Error, Rights};
 use crate::storage::Storage;
@@ -144,7 +145,7 @@ impl Site {
     }
 
     /// Backs up a volume that is not being written, and returns the snapshot with what it must show.
-    fn back_up(&self) -> (String, Description) {
+    fn back_up(&self) -> (SnapshotId, Description) {
         cool_down();
         let outcome = order(&self.job(), TUNING, &[&self.repository], |_| {}).unwrap();
         (outcome.snapshots[0].id.clone(), describe(&self.files))
@@ -152,7 +153,7 @@ impl Site {
 
     fn restore(&self, snapshot: &str) -> Result<Description, Error> {
         let files = self.empty_directory();
-        let job = Job::Restore { files: files.clone(), key: key(), snapshot: snapshot.to_owned() };
+        let job = Job::Restore { files: files.clone(), key: key(), snapshot: SnapshotId::new(snapshot) };
         order(&job, TUNING, &[&self.repository], |_| {}).map(|_| describe(&files))
     }
 

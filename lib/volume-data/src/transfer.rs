@@ -6,7 +6,7 @@ use std::io::BufReader;
 use std::path::Path;
 
 use self::sender::Sender;
-use crate::failure::{Context as _, Result};
+use crate::failure::{Context as _, Error, Result};
 use crate::instant::{Procedure, Tuning};
 use crate::jobs::{Scratch, Source};
 use crate::link::Link;
@@ -27,13 +27,15 @@ pub(crate) fn send(
     let taken = Procedure { link, tuning, scratch, stillness }.run(&[source], &mut senders)?;
     let [sender] = senders;
     sender.finish()?;
-    Ok(Outcome { snapshots: Vec::new(), pause_ms: taken.pause_ms(), warnings: taken.warnings })
+    Ok(Outcome { pause_ms: taken.pause_ms(), warnings: taken.warnings, ..Outcome::default() })
 }
 
 pub(crate) fn receive(link: &Link, files: &Path) -> Result<Outcome> {
     let (mut writer, mut stream) = (Writer::new(files)?, BufReader::new(link.stream()));
     if decode::<u8>(&mut stream).cannot("receive the files")? != VERSION {
-        return Err("the sending node uses another format; upgrade both nodes to the same version".to_owned());
+        return Err(Error::Invalid(
+            "the sending node uses another format; upgrade both nodes to the same version".to_owned(),
+        ));
     }
     while !writer.is_complete() {
         let step = decode(&mut stream).cannot("receive the files")?;

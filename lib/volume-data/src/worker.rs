@@ -15,9 +15,9 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::unix::pipe;
 
-use crate::failure::Result;
+use crate::failure::{Error, Result};
 use crate::instant::Tuning;
-use crate::jobs::Job;
+use crate::jobs::{Job, Task};
 use crate::link::Link;
 use crate::orders::{Message, Outcome};
 use crate::{frames, priority, repository, transfer};
@@ -153,11 +153,14 @@ fn execute(job: &Job, link: &Arc<Link>, tuning: Tuning) -> bool {
         });
         std::panic::catch_unwind(AssertUnwindSafe(|| dispatch(job, link, tuning)))
     });
-    match result.unwrap_or_else(|_| Err("the volume worker crashed".to_owned())) {
+    match result.unwrap_or(Err(Error::Crashed)) {
         Ok(outcome) => report().and_then(|()| link.say(Message::Done(outcome))).is_ok(),
-        Err(reason) => {
+        Err(error) => {
+            let is_damage =
+                matches!(job, Job::Maintain { task: Task::Verify(_), .. }) && error.shows_damage();
+            let message = if is_damage { Message::Damaged } else { Message::Failed };
             // If the parent is gone, no other process wants the reason.
-            let _ = link.say(Message::Failed(reason));
+            let _ = link.say(message(error.to_string()));
             false
         }
     }

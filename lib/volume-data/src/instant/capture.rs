@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{Context as _, Result};
+use crate::failure::{Context as _, Error, Result};
 use crate::jobs::{Scratch, Source};
 use crate::link::lock;
 use crate::tree::{Contents, Entry, Root};
@@ -87,12 +87,12 @@ impl Capture {
         if needed <= self.scratch.bytes_max {
             return Ok(());
         }
-        Err(format!(
+        Err(Error::Limit(format!(
             "the files that are being written need at least {} MiB in {}, which has room for {} MiB; free space on that disk",
             needed.div_ceil(1 << 20),
             self.scratch.directory.display(),
             self.scratch.bytes_max >> 20,
-        ))
+        )))
     }
 
     pub fn of_volume(&mut self, volume: usize, began: Instant, pause_max: Duration) -> VolumeCapture<'_> {
@@ -106,12 +106,12 @@ impl VolumeCapture<'_> {
         if self.began.elapsed() < self.pause_max {
             return Ok(());
         }
-        Err(format!(
+        Err(Error::Limit(format!(
             "the pods were paused for {} s, which was not enough to list the files and copy the changed ones ({} MiB so far); \
              use a volume with the file system xfs and free space, where they need no copy",
             self.pause_max.as_secs(),
             self.capture.copied_bytes >> 20,
-        ))
+        )))
     }
 
     pub fn take(&mut self, root: &Arc<Root>, entry: &Entry, data_bytes: u64) -> Result<Slot> {
@@ -197,10 +197,10 @@ impl Captured {
     pub fn check(&self) -> Result<()> {
         match self.clones.as_ref().filter(|clones| clones.is_given_up.load(Ordering::SeqCst)) {
             None => Ok(()),
-            Some(clones) => Err(format!(
+            Some(clones) => Err(Error::Limit(format!(
                 "the copy was given up because less than {} MiB of the volume were free; enlarge the volume",
                 clones.reserve_bytes >> 20
-            )),
+            ))),
         }
     }
 }

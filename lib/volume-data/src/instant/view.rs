@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use serde::{Deserialize, Serialize};
 
 use super::capture::{Captured, Slot};
-use crate::failure::{Result, quoted};
+use crate::failure::{Error, Result, quoted};
 use crate::link::lock;
 use crate::tree::{Contents, Entry, Log, Root};
 
@@ -59,7 +59,7 @@ pub(crate) struct Summary {
 #[derive(Default)]
 pub(super) struct Missed {
     numbers: BTreeSet<u64>,
-    reason: Option<String>,
+    reason: Option<Error>,
 }
 
 impl View {
@@ -75,7 +75,10 @@ impl View {
     pub fn miss(&self, record: &Record, error: &io::Error) {
         let mut missed = lock(&self.missed);
         missed.numbers.insert(record.number);
-        missed.reason.get_or_insert_with(|| format!("cannot read {}: {error}", quoted(&record.entry.path)));
+        missed.reason.get_or_insert_with(|| Error::Operation {
+            operation: format!("read {}", quoted(&record.entry.path)),
+            cause: error.to_string(),
+        });
     }
 
     pub fn has_missed(&self, record: &Record) -> bool {

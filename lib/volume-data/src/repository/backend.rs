@@ -4,6 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
+use api_objects::ids;
 use bytes::Bytes;
 use rustic_core::repofile::{ConfigFile, MasterKey, SnapshotFile, SnapshotId};
 use rustic_core::{
@@ -11,7 +12,7 @@ use rustic_core::{
     RepositoryBackends, RepositoryOptions, RusticError, RusticResult, WriteBackend,
 };
 
-use crate::failure::{Context as _, Result};
+use crate::failure::{Context as _, Error, Result};
 use crate::link::{Link, lock};
 use crate::orders::{RepositoryKey, Snapshot};
 use crate::requests::{Action, FILE_BYTES_MAX, Kind, Name};
@@ -29,7 +30,7 @@ pub(super) struct Backend {
     /// The snapshots that rustic has written, one or a few for each pass. Only [`Self::publish`] sends one to the server.
     drafts: Mutex<Vec<(Name, Bytes)>>,
     /// The first error. rustic ignores some errors, and replaces others with their consequences.
-    failure: Mutex<Option<String>>,
+    failure: Mutex<Option<Error>>,
 }
 
 /// Whole files. The oldest is evicted first.
@@ -42,7 +43,8 @@ struct Cache {
 
 impl Backend {
     pub fn new(link: &Arc<Link>, number: usize, key: &RepositoryKey) -> Result<Arc<Self>> {
-        let key = key.bytes().ok_or("the key of the repository is invalid")?;
+        let key =
+            key.bytes().ok_or_else(|| Error::Invalid("the key of the repository is invalid".to_owned()))?;
         let mut master = MasterKey::new();
         (master.encrypt, master.mac.k, master.mac.r) =
             (key[..32].to_vec(), key[32..48].to_vec(), key[48..].to_vec());
@@ -74,10 +76,10 @@ impl Backend {
 
     pub fn open(self: &Arc<Self>) -> Result<Repository<OpenStatus>> {
         if !self.exists()? {
-            return Err("the destination has no repository for the volume".to_owned());
+            return Err(Error::Damaged("the destination has no repository for the volume".to_owned()));
         }
         self.unopened()?.open(&self.credentials).map_err(|_| {
-            "cannot decrypt the configuration of the repository: it is damaged, or was written with other keys".to_owned()
+            Error::Damaged("cannot decrypt the configuration of the repository: it is damaged, or was written with other keys".to_owned())
         })
     }
 
@@ -114,7 +116,7 @@ impl Backend {
             let id = SnapshotId::from(id);
             match self.explain(&format!("read the snapshot {id}"), repository.get_file::<SnapshotFile>(&id)) {
                 Ok(snapshot) => snapshots.push(SnapshotFile { id, ..snapshot }),
-                Err(reason) if warnings.is_empty() => warnings.push(reason),
+                Err(reason) if warnings.is_empty() => warnings.push(reason.to_string()),
                 Err(_) => {}
             }
         }
@@ -136,7 +138,7 @@ impl Backend {
 
     pub fn files(&self, kind: Kind) -> Result<Vec<(Id, u32)>> {
         let operation = format!("list {} at the destination", kind.directory());
-        let listed = self.link.request(self.number, Action::List(kind), &[]).cannot(&operation)?;
+        let listed = self.link.request(&operation, self.number, Action::List(kind), &[])?;
         serde_json::from_slice(&listed.unwrap_or_default()).cannot(&operation)
     }
 
@@ -148,22 +150,17 @@ impl Backend {
         if let Some(content) = lock(&self.cache).files.get(&name).filter(|_| name.kind != Kind::Snapshot) {
             return Ok(content.clone());
         }
-        let content = self.fetch(name)?.ok_or_else(|| missing(name))?;
-        if name.fits(&content) {
-            Ok(content)
-        } else {
-            Err(format!("the file {} of the repository is damaged", name.path()))
-        }
+        let content = self.fetch(name)?.ok_or_else(|| damaged(name, "is missing"))?;
+        if name.fits(&content) { Ok(content) } else { Err(damaged(name, "is damaged")) }
     }
 
     pub fn part(&self, name: Name, range: Range<u32>) -> Result<Bytes> {
         let action = Action::Read(name, Some(range.start.into()..range.end.into()));
         let part = self
             .link
-            .request(self.number, action, &[])
-            .cannot(&reading(name))?
-            .ok_or_else(|| missing(name))?;
-        if part.len() == range.len() { Ok(part) } else { Err(too_short(name)) }
+            .request(&reading(name), self.number, action, &[])?
+            .ok_or_else(|| damaged(name, "is missing"))?;
+        if part.len() == range.len() { Ok(part) } else { Err(damaged(name, "is too short")) }
     }
 
     pub fn set_prefetched(&self, blobs: HashMap<(Id, u32), Bytes>) {
@@ -172,7 +169,7 @@ impl Backend {
 
     /// Sends the last draft to the server, and returns its id.
     pub fn publish(&self) -> Result<Id> {
-        let (name, content) = lock(&self.drafts).pop().ok_or("the backup has no snapshot")?;
+        let (name, content) = lock(&self.drafts).pop().expect("each pass writes a draft");
         self.put(name, &[content]).map(|()| name.id)
     }
 
@@ -181,7 +178,7 @@ impl Backend {
         if let Some(content) = lock(&self.cache).files.get(&name) {
             return Ok(Some(content.clone()));
         }
-        let content = self.link.request(self.number, Action::Read(name, None), &[]).cannot(&reading(name))?;
+        let content = self.link.request(&reading(name), self.number, Action::Read(name, None), &[])?;
         if let Some(content) =
             content.as_ref().filter(|content| name.kind == Kind::Snapshot || name.fits(content))
         {
@@ -192,19 +189,25 @@ impl Backend {
 
     fn put(&self, name: Name, content: &[Bytes]) -> Result<()> {
         if content.iter().map(Bytes::len).sum::<usize>() > FILE_BYTES_MAX {
-            return Err(
+            return Err(Error::Limit(
                 "a directory of the volume has too many entries for a backup; spread them over several"
                     .to_owned(),
-            );
+            ));
         }
-        let written = self.link.request(self.number, Action::Put(name), content);
-        written.map(drop).cannot(&format!("write {} to the destination", name.path()))
+        self.link
+            .request(
+                &format!("write {} to the destination", name.path()),
+                self.number,
+                Action::Put(name),
+                content,
+            )
+            .map(drop)
     }
 
     fn noted<T>(&self, result: Result<T>) -> RusticResult<T> {
         result.map_err(|reason| {
             lock(&self.failure).get_or_insert_with(|| reason.clone());
-            RusticError::new(ErrorKind::Backend, reason)
+            RusticError::new(ErrorKind::Backend, reason.to_string())
         })
     }
 }
@@ -244,10 +247,13 @@ impl ReadBackend for Backend {
             return self.noted(self.part(name, range)).inspect(|_| self.link.advance(length.into()));
         }
         let range = range.start as usize..range.end as usize;
-        let slice =
-            |pack: Bytes| if range.end <= pack.len() { Ok(pack.slice(range)) } else { Err(too_short(name)) };
+        let slice = |pack: Bytes| {
+            if range.end <= pack.len() { Ok(pack.slice(range)) } else { Err(damaged(name, "is too short")) }
+        };
         // Each blob has its own checksum, so the intact ones of a damaged pack can be used.
-        self.noted(self.fetch(name).and_then(|pack| pack.ok_or_else(|| missing(name))).and_then(slice))
+        self.noted(
+            self.fetch(name).and_then(|pack| pack.ok_or_else(|| damaged(name, "is missing"))).and_then(slice),
+        )
     }
 
     fn warmup_path(&self, file_type: FileType, id: &Id) -> String {
@@ -280,8 +286,8 @@ impl WriteBackend for Backend {
 
     fn remove(&self, file_type: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
         let name = name(file_type, id);
-        let removed = self.link.request(self.number, Action::Remove(name), &[]);
-        self.noted(removed.map(drop).cannot(&format!("remove {} from the destination", name.path())))
+        let operation = format!("remove {} from the destination", name.path());
+        self.noted(self.link.request(&operation, self.number, Action::Remove(name), &[]).map(drop))
     }
 }
 
@@ -301,7 +307,7 @@ impl Cache {
 
 pub(super) fn describe(snapshot: &SnapshotFile) -> Snapshot {
     Snapshot {
-        id: snapshot.id.to_hex().to_string(),
+        id: ids::SnapshotId::new(snapshot.id.to_hex().as_str()),
         time: snapshot.time.timestamp(),
         bytes: snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed),
         tags: snapshot.tags.iter().cloned().collect(),
@@ -332,10 +338,6 @@ fn reading(name: Name) -> String {
     format!("read {} from the destination", name.path())
 }
 
-fn missing(name: Name) -> String {
-    format!("the file {} of the repository is missing", name.path())
-}
-
-fn too_short(name: Name) -> String {
-    format!("the file {} of the repository is too short", name.path())
+fn damaged(name: Name, predicate: &str) -> Error {
+    Error::Damaged(format!("the file {} of the repository {predicate}", name.path()))
 }

@@ -11,8 +11,8 @@ use rustic_core::{BackupOptions, IndexedIdsStatus, Repository};
 
 use super::TOP;
 use super::backend::{Backend, describe};
-use super::source::{EMPTY_DIRECTORY, INCOMPLETE, Source};
-use crate::failure::Result;
+use super::source::{EMPTY_DIRECTORY, Source};
+use crate::failure::{Error, Result};
 use crate::instant::{Copier, Procedure, Tuning, View};
 use crate::jobs::{BackupVolume, Scratch};
 use crate::link::Link;
@@ -46,7 +46,12 @@ pub(crate) fn back_up(
     let publish =
         |(archiver, volume): (Archiver, &BackupVolume)| archiver.publish(taken.time, host, &volume.tags);
     let snapshots = archivers.into_iter().zip(volumes).map(publish).collect::<Result<_>>()?;
-    Ok(Outcome { snapshots, pause_ms: taken.pause_ms(), warnings: [warnings, taken.warnings].concat() })
+    Ok(Outcome {
+        snapshots,
+        pause_ms: taken.pause_ms(),
+        warnings: [warnings, taken.warnings].concat(),
+        last_change: None,
+    })
 }
 
 impl Archiver {
@@ -101,7 +106,7 @@ impl Copier for Archiver {
             (draft, deferred) = self.archive(&indexed()?, &source(None), &[draft.id, halves.id])?;
         }
         if !deferred.is_empty() {
-            return Err(INCOMPLETE.to_owned());
+            return Err(Error::Incomplete);
         }
         self.draft = Some(draft);
         Ok(())

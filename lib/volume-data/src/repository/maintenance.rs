@@ -7,14 +7,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_objects::ids;
 use jiff::{SignedDuration, Span};
 use rustic_core::repofile::{Chunker, ConfigFile, SnapshotId};
-use rustic_core::{CheckOptions, Id, KeyOptions, LimitOption, PruneOptions};
+use rustic_core::{CheckOptions, Id, KeyOptions, LimitOption, PruneOptions, ReadSubsetOption};
 
 use super::BLOB_BYTES;
 use super::backend::{Backend, describe, one_line};
-use crate::failure::{Context as _, Result};
-use crate::jobs::Task;
+use crate::failure::{Context as _, Error, Result};
+use crate::jobs::{Share, Task};
 use crate::link::Link;
 use crate::orders::{Outcome, RepositoryKey};
 use crate::requests::{Action, Kind, Name, hash};
@@ -37,7 +38,7 @@ pub(crate) fn maintain(link: &Arc<Link>, key: &RepositoryKey, task: &Task) -> Re
         Task::Snapshots | Task::Prune { .. } if is_unused(&backend)? => Ok(Outcome::default()),
         Task::Snapshots => list(link, &backend),
         Task::Prune { forget, grace } => prune(&backend, forget, *grace).map(|()| Outcome::default()),
-        Task::Verify => verify(link, &backend).and_then(|()| list(link, &backend)),
+        Task::Verify(share) => verify(link, &backend, *share).and_then(|()| list(link, &backend)),
     }
 }
 
@@ -49,7 +50,7 @@ fn is_unused(backend: &Backend) -> Result<bool> {
 fn init(backend: &Arc<Backend>, key: &RepositoryKey, password: &str) -> Result<()> {
     if !backend.exists()? {
         if !is_unused(backend)? {
-            return Err("the repository has snapshots, but its file config is missing; put it back, or move the repository away".to_owned());
+            return Err(Error::Damaged("the repository has snapshots, but its file config is missing; put it back, or move the repository away".to_owned()));
         }
         backend.create(configuration(key))?;
     }
@@ -78,6 +79,7 @@ fn list(link: &Link, backend: &Arc<Backend>) -> Result<Outcome> {
     let mut warnings = Vec::new();
     let snapshots = Vec::from_iter(backend.snapshots(&mut warnings)?.iter().map(describe));
     link.request(
+        "report the snapshots",
         0,
         Action::Report,
         &[serde_json::to_vec(&snapshots).cannot("encode the snapshots")?.into()],
@@ -85,7 +87,7 @@ fn list(link: &Link, backend: &Arc<Backend>) -> Result<Outcome> {
     Ok(Outcome { warnings, ..Outcome::default() })
 }
 
-fn prune(backend: &Arc<Backend>, forget: &[String], grace: Duration) -> Result<()> {
+fn prune(backend: &Arc<Backend>, forget: &[ids::SnapshotId], grace: Duration) -> Result<()> {
     let repository = backend.open()?;
     let forget = Vec::from_iter(forget.iter().filter_map(|id| id.parse::<SnapshotId>().ok()));
     backend.explain("remove the snapshots", repository.delete_snapshots(&forget))?;
@@ -110,26 +112,31 @@ fn prune(backend: &Arc<Backend>, forget: &[String], grace: Duration) -> Result<(
     result
 }
 
-fn verify(link: &Link, backend: &Arc<Backend>) -> Result<()> {
-    link.set_total(backend.files(Kind::Pack)?.iter().map(|(_, bytes)| u64::from(*bytes)).sum());
-    let known = || Ok::<_, String>(&ids(backend, Kind::Index)? | &ids(backend, Kind::Snapshot)?);
+fn verify(link: &Link, backend: &Arc<Backend>, share: Share) -> Result<()> {
+    link.set_total(
+        backend.files(Kind::Pack)?.iter().map(|(_, bytes)| u64::from(*bytes)).sum::<u64>()
+            / u64::from(share.of),
+    );
+    let known = || Ok::<_, Error>(&ids(backend, Kind::Index)? | &ids(backend, Kind::Snapshot)?);
     let before = known()?;
-    match check(backend) {
+    match check(backend, share) {
         // A prune has removed files under the check.
-        Err(_) if !before.is_subset(&known()?) => check(backend),
+        Err(_) if !before.is_subset(&known()?) => check(backend, share),
         result => result,
     }
 }
 
-fn check(backend: &Arc<Backend>) -> Result<()> {
+fn check(backend: &Arc<Backend>, Share { number, of }: Share) -> Result<()> {
     let repository = backend.open()?;
     let keys = ids(backend, Kind::Key)?;
     keys.iter().try_for_each(|id| backend.whole(Name { kind: Kind::Key, id: *id }).map(drop))?;
     if keys.is_empty() && !ids(backend, Kind::Snapshot)?.is_empty() {
-        return Err("the repository has no key file, so restic cannot open it".to_owned());
+        return Err(Error::Damaged("the repository has no key file, so restic cannot open it".to_owned()));
     }
-    let results = backend
-        .explain("verify the repository", repository.check(CheckOptions::default().read_data(true)))?;
+    assert!(number < of, "rustic would read no pack");
+    let options =
+        CheckOptions::default().read_data(true).read_data_subset(ReadSubsetOption::IdSubSet((number, of)));
+    let results = backend.explain("verify the repository", repository.check(options))?;
     if results.is_ok().is_ok() {
         return Ok(());
     }
@@ -137,7 +144,7 @@ fn check(backend: &Arc<Backend>) -> Result<()> {
     let mut errors =
         results.0.iter().filter(|(level, _)| format!("{level:?}") == "Error").map(|(_, error)| error);
     let first = errors.next().map(|error| one_line(&error.to_string())).unwrap_or_default();
-    Err(format!("the repository is damaged: {first} (errors: {})", errors.count() + 1))
+    Err(Error::Damaged(format!("the repository is damaged: {first} (errors: {})", errors.count() + 1)))
 }
 
 fn ids(backend: &Backend, kind: Kind) -> Result<BTreeSet<Id>> {

@@ -14,7 +14,7 @@ use rustic_core::{DataId, Id, IndexedFullStatus, Repository, TreeId};
 
 use super::backend::Backend;
 use super::{BLOB_BYTES, TOP, nodes};
-use crate::failure::{Context as _, Result, quoted};
+use crate::failure::{Context as _, Error, Result, quoted};
 use crate::link::Link;
 use crate::orders::{Outcome, RepositoryKey};
 use crate::requests::{Kind as FileKind, Name, hash};
@@ -57,7 +57,8 @@ pub(crate) fn restore(
     snapshot: &str,
 ) -> Result<Outcome> {
     let (writer, backend) = (Writer::new(files)?, Backend::new(link, 0, key)?);
-    let id: SnapshotId = snapshot.parse().map_err(|_| format!("{snapshot:?} is not the id of a snapshot"))?;
+    let id: SnapshotId =
+        snapshot.parse().map_err(|_| Error::Invalid(format!("{snapshot:?} is not the id of a snapshot")))?;
     let snapshot: SnapshotFile = backend.explain("read the snapshot", backend.open()?.get_file(&id))?;
     link.expect_bytes(snapshot.summary.map_or(0, |summary| summary.total_bytes_processed));
     let mut restore = Restore {
@@ -74,9 +75,9 @@ pub(crate) fn restore(
     match &restore.nodes(Some(snapshot.tree))?[..] {
         [top] if top.name == TOP && top.is_dir() => restore.node(Bytes::new(), top)?,
         _ => {
-            return Err(format!(
+            return Err(Error::Damaged(format!(
                 "the snapshot {id} is not a backup of a volume: it must have only the directory {TOP}"
-            ));
+            )));
         }
     }
     restore.flush().map(|()| Outcome::default())
@@ -84,7 +85,11 @@ pub(crate) fn restore(
 
 impl Restore<'_> {
     fn nodes(&self, tree: Option<TreeId>) -> Result<Vec<Node>> {
-        let tree = self.repository.get_tree(&tree.ok_or("a directory of the snapshot has no content")?);
+        let tree =
+            self.repository
+                .get_tree(&tree.ok_or_else(|| {
+                    Error::Damaged("a directory of the snapshot has no content".to_owned())
+                })?);
         self.backend.explain("read a directory of the snapshot", tree).map(|tree| tree.nodes)
     }
 
@@ -109,7 +114,7 @@ impl Restore<'_> {
     fn content(&mut self, path: &[u8], node: &Node) -> Result<()> {
         let mut offset = 0;
         for id in node.content.iter().flatten() {
-            let missing = |_| format!("the repository lacks a part of {}", quoted(path));
+            let missing = |_| Error::Damaged(format!("the repository lacks a part of {}", quoted(path)));
             let indexed = self.repository.get_index_entry(id).map_err(missing)?;
             let (location, length) = (indexed.location, u64::from(indexed.data_length()));
             if *id == self.hole {
@@ -123,7 +128,10 @@ impl Restore<'_> {
             offset += length;
         }
         if offset != node.meta.size {
-            return Err(format!("the content of {} in the snapshot does not have its length", quoted(path)));
+            return Err(Error::Damaged(format!(
+                "the content of {} in the snapshot does not have its length",
+                quoted(path)
+            )));
         }
         self.push(Item::Close)
     }
@@ -197,7 +205,7 @@ impl Restore<'_> {
             .backend
             .explain("read the snapshot", self.repository.cat_blob(BlobType::Data, &id.to_hex()))?;
         if hash(&blob) != *id {
-            return Err(format!("the blob {id} is damaged")).cannot("read the snapshot");
+            return Err(Error::Damaged(format!("the blob {id} is damaged"))).cannot("read the snapshot");
         }
         let mut start = 0;
         // The empty block at the end writes the last run.

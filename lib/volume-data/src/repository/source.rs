@@ -12,14 +12,13 @@ use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
 
 use super::backend::Backend;
 use super::{TOP, nodes};
-use crate::failure::Result;
+use crate::failure::{Error, Result};
 use crate::instant::{Content, Record, View};
 use crate::link::{Link, lock};
 use crate::tree::{Contents, Kind, Records};
 
 /// The blob of a directory without entries. An application may well have a file with this content.
 pub(super) const EMPTY_DIRECTORY: &[u8] = b"{\"nodes\":[]}\n";
-pub(super) const INCOMPLETE: &str = "not all files of the volume were stored";
 
 /// The source of one run of rustic.
 #[derive(Clone)]
@@ -55,7 +54,7 @@ struct Tally {
     /// The files with the content [`EMPTY_DIRECTORY`].
     deferred: BTreeSet<u64>,
     is_complete: bool,
-    failure: Option<String>,
+    failure: Option<Error>,
 }
 
 impl Source {
@@ -78,7 +77,7 @@ impl Source {
             {
                 Ok(tally.deferred)
             }
-            failure => Err(failure.unwrap_or_else(|| INCOMPLETE.to_owned())),
+            failure => Err(failure.unwrap_or(Error::Incomplete)),
         }
     }
 }

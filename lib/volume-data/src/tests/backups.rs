@@ -20,7 +20,7 @@ fn random_trees_that_keep_changing_are_restored_as_they_were_during_the_pause() 
                 order(&site.job(), tuning, &[&site.repository], |message| application.on(message)).unwrap();
             assert_same(&site.restore(&outcome.snapshots[0].id).unwrap(), &application.held, seed);
         }
-        assert_eq!(maintain(&site.repository, Task::Verify).unwrap().snapshots.len(), 2);
+        assert_eq!(maintain(&site.repository, Task::Verify(Share::ALL)).unwrap().snapshots.len(), 2);
     }
 }
 

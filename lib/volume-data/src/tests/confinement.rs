@@ -27,7 +27,7 @@ fn request(
             }
         }
         let snapshot = |id: Id| Snapshot {
-            id: id.to_hex().to_string(),
+            id: SnapshotId::new(id.to_hex().as_str()),
             time: jiff::Timestamp::UNIX_EPOCH,
             bytes: 0,
             tags: Vec::new(),
@@ -146,7 +146,7 @@ fn no_step_writes_outside_of_the_volume() {
         writer.apply(step).unwrap();
     }
     assert_eq!(describe(&site.files), before);
-    assert!(Writer::new(&site.files).is_err_and(|error| error.contains("not empty")));
+    assert!(Writer::new(&site.files).is_err_and(|error| error.to_string().contains("not empty")));
 }
 
 /// The live pass has listed a file, and finds a link to the outside or a FIFO in its place when it opens it.

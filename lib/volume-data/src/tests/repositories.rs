@@ -25,11 +25,11 @@ fn heal(repository: &Memory) {
 }
 
 fn prune(forget: &[&str], grace: Duration) -> Task {
-    Task::Prune { forget: forget.iter().map(|id| (*id).to_owned()).collect(), grace }
+    Task::Prune { forget: forget.iter().map(|id| SnapshotId::new(*id)).collect(), grace }
 }
 
 /// Returns the first and the second backup. They share a file in a pack of which the second needs only a part.
-fn with_two_backups() -> (Site, String, (String, Description)) {
+fn with_two_backups() -> (Site, SnapshotId, (SnapshotId, Description)) {
     let (site, mut random) = (Site::new(), Random(0));
     site.write("kept", random.bytes(20_000));
     site.write("replaced", random.bytes(300_000));
@@ -98,7 +98,7 @@ fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none(
             "{number}"
         );
         assert_eq!(a.restore(&earlier).unwrap(), expected);
-        maintain(&a.repository, Task::Verify).unwrap();
+        maintain(&a.repository, Task::Verify(Share::ALL)).unwrap();
         match result {
             Ok(outcome) => assert_eq!(a.restore(&outcome.snapshots[1].id).unwrap(), describe(&a.files)),
             Err(error) => assert!(error.to_string().contains("no storage space"), "{error}"),
@@ -129,7 +129,11 @@ fn a_prune_frees_space_after_the_grace_period_and_restic_accepts_the_result() {
     assert!(site.repository.bytes() > 350_000);
     assert_eq!(
         Vec::from_iter(
-            maintain(&site.repository, Task::Verify).unwrap().snapshots.iter().map(|kept| &kept.id)
+            maintain(&site.repository, Task::Verify(Share::ALL))
+                .unwrap()
+                .snapshots
+                .iter()
+                .map(|kept| &kept.id)
         ),
         [&second]
     );
@@ -150,7 +154,7 @@ fn a_prune_that_is_interrupted_at_any_request_damages_nothing() {
         heal(&site.repository);
         assert_eq!(result.is_err(), has_failed.load(Ordering::SeqCst), "{number}");
         assert_eq!(site.restore(&second).unwrap(), expected, "{number}");
-        maintain(&site.repository, Task::Verify).unwrap();
+        maintain(&site.repository, Task::Verify(Share::ALL)).unwrap();
         if result.is_ok() {
             return assert!(number > 10);
         }
@@ -194,17 +198,51 @@ fn verify_finds_a_flipped_byte_or_a_loss_in_any_file() {
         let mut flipped = content.to_vec();
         flipped[content.len() / 2] ^= 1;
         site.repository.put(path, flipped.into()).unwrap();
-        assert!(maintain(&site.repository, Task::Verify).is_err(), "{path}");
+        assert!(
+            matches!(maintain(&site.repository, Task::Verify(Share::ALL)), Err(Error::Damaged(_))),
+            "{path}"
+        );
         if path.starts_with("snapshots") {
             let listed = maintain(&site.repository, Task::Snapshots).unwrap();
             assert_eq!((listed.snapshots.len(), listed.warnings.len()), (1, 1));
         } else {
             site.repository.remove(path).unwrap();
-            assert!(maintain(&site.repository, Task::Verify).is_err(), "{path}");
+            assert!(
+                matches!(maintain(&site.repository, Task::Verify(Share::ALL)), Err(Error::Damaged(_))),
+                "{path}"
+            );
         }
         site.repository.put(path, content.clone()).unwrap();
     }
-    maintain(&site.repository, Task::Verify).unwrap();
+    maintain(&site.repository, Task::Verify(Share::ALL)).unwrap();
+}
+
+#[test]
+fn one_share_finds_a_flipped_byte_and_each_finds_a_loss() {
+    let (site, ..) = with_two_backups();
+    let (path, content) =
+        site.repository.files().into_iter().max_by_key(|(_, content)| content.len()).unwrap();
+    let failures = || {
+        (0..3)
+            .filter(|number| {
+                maintain(&site.repository, Task::Verify(Share { number: *number, of: 3 })).is_err()
+            })
+            .count()
+    };
+    site.repository.put(&path, [&content[..100], &[!content[100]], &content[101..]].concat().into()).unwrap();
+    assert_eq!(failures(), 1);
+    site.repository.remove(&path).unwrap();
+    assert_eq!(failures(), 3);
+}
+
+#[test]
+fn a_destination_that_does_not_answer_is_not_damaged() {
+    let (site, ..) = with_two_backups();
+    site.repository.on_call(|_, path| {
+        if path.starts_with("data/") { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
+    });
+    let verified = maintain(&site.repository, Task::Verify(Share::ALL));
+    assert!(matches!(verified, Err(Error::Failed(_))), "{verified:?}");
 }
 
 #[test]
@@ -231,5 +269,5 @@ fn a_file_that_reads_like_an_empty_directory_survives_a_prune() {
     });
     maintain(&site.repository, prune(&[&first, &second, &third], Duration::ZERO)).unwrap();
     assert_eq!(site.restore(&outcome.unwrap().snapshots[0].id).unwrap(), describe(&site.files));
-    maintain(&site.repository, Task::Verify).unwrap();
+    maintain(&site.repository, Task::Verify(Share::ALL)).unwrap();
 }

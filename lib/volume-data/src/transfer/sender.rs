@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{Context as _, Result};
+use crate::failure::{Context as _, Error, Result};
 use crate::instant::{Content, Copier, Record, View};
 use crate::link::{Link, Stream};
 use crate::requests::sha256;
@@ -53,7 +53,7 @@ struct Pass<'a, 'b> {
 /// Why a file was not sent to its end.
 enum Interruption {
     Unreadable(io::Error),
-    Fatal(String),
+    Fatal(Error),
 }
 
 impl From<io::Error> for Interruption {
@@ -62,8 +62,8 @@ impl From<io::Error> for Interruption {
     }
 }
 
-impl From<String> for Interruption {
-    fn from(reason: String) -> Self {
+impl From<Error> for Interruption {
+    fn from(reason: Error) -> Self {
         Self::Fatal(reason)
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rustix::fs::{Statx, StatxTimestamp, makedev};
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{Result, quoted};
+use crate::failure::{Error, Result, quoted};
 
 /// The kernel resolves no longer path in one call, and restic restores none.
 const PATH_BYTES_MAX: usize = 4000;
@@ -113,11 +113,11 @@ pub(crate) fn compare(a: &[u8], b: &[u8]) -> Ordering {
 /// The path of an entry of a directory.
 pub(crate) fn join(directory: &[u8], name: &[u8]) -> Result<Bytes> {
     if !is_name(name) {
-        return Err(format!(
+        return Err(Error::Invalid(format!(
             "{} has an entry with the invalid name {:?}",
             quoted(directory),
             name.escape_ascii().to_string()
-        ));
+        )));
     }
     let path = if directory.is_empty() { name.to_vec() } else { [directory, b"/", name].concat() };
     check_bounds(&path).map(|()| path.into())
@@ -127,7 +127,7 @@ pub(crate) fn join(directory: &[u8], name: &[u8]) -> Result<Bytes> {
 pub(super) fn split(path: &[u8]) -> Result<(&[u8], &[u8])> {
     check_bounds(path)?;
     if !components(path).all(is_name) {
-        return Err(format!("the path of {} is invalid", quoted(path)));
+        return Err(Error::Invalid(format!("the path of {} is invalid", quoted(path))));
     }
     Ok(path
         .iter()
@@ -139,7 +139,7 @@ fn check_bounds(path: &[u8]) -> Result<()> {
     // A shorter path has no room for too many components.
     if path.len() > PATH_BYTES_MAX || (path.len() > 2 * DEPTH_MAX && components(path).count() > DEPTH_MAX) {
         let bounds = format!("more than {DEPTH_MAX} directories or {PATH_BYTES_MAX} bytes");
-        return Err(format!("the path {} has {bounds}; move or remove it", quoted(path)));
+        return Err(Error::Limit(format!("the path {} has {bounds}; move or remove it", quoted(path))));
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::entry::{self, Entry, Kind, Stamp};
 use super::root::{self, ATTRIBUTE_BYTES_MAX, Root};
-use crate::failure::{Context as _, Result, quoted};
+use crate::failure::{Context as _, Error, Result, quoted};
 
 /// The limit for all extended attributes of a file together.
 const ATTRIBUTES_BYTES_MAX: usize = 1 << 20;
@@ -103,9 +103,10 @@ impl Walk<'_> {
             {
                 Ok(None)
             }
-            Err(Errno::TOOBIG) => {
-                Err(format!("the extended attributes of {} exceed 1 MiB; remove some", quoted(path)))
-            }
+            Err(Errno::TOOBIG) => Err(Error::Limit(format!(
+                "the extended attributes of {} exceed 1 MiB; remove some",
+                quoted(path)
+            ))),
             result => result.map(Some).cannot_at("read", path),
         }
     }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::{self, Entry, Kind, Time};
 use super::root::{self, Root};
-use crate::failure::{Context as _, Result};
+use crate::failure::{Context as _, Error, Result};
 
 /// The policy of the host assigns this attribute, and may refuse the value of another host.
 const SELINUX: &[u8] = b"security.selinux";
@@ -73,7 +73,10 @@ impl Writer {
         let root = Root::open(path)?;
         let names = root::open_directory(&root, b"").and_then(root::names).cannot_at("read", b"")?;
         if !names.is_empty() {
-            return Err(format!("cannot fill the directory {}: it is not empty", path.display()));
+            return Err(Error::Invalid(format!(
+                "cannot fill the directory {}: it is not empty",
+                path.display()
+            )));
         }
         remove_attributes(&root::path_through(&root, b".")).cannot_at("prepare", b"")?;
         let links_name = format!(".kontiki-links-{:016x}", RandomState::new().hash_one(0));
@@ -114,7 +117,7 @@ impl Writer {
             }
             (Step::Link(path, key), None) => self.link(&path, key),
             (Step::Complete(entry), None) if entry.is_directory() => self.complete(&entry),
-            _ => Err("the files arrive in an invalid order".to_owned()),
+            _ => Err(Error::Invalid("the files arrive in an invalid order".to_owned())),
         }
     }
 
