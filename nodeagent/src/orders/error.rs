@@ -3,6 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+use api_objects::ids::VolumeName;
+
 use crate::objects::ReadError;
 use crate::runtime::RuntimeError;
 use crate::volumes::VolumeError;
@@ -25,17 +27,19 @@ pub(super) enum OrderError {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error("cannot check whether the volume {volume} needs the data: {}", ::runtime::failure::message(.error))]
-    Unchecked { volume: String, error: Box<kube::Error> },
+    Unchecked { volume: VolumeName, error: Box<kube::Error> },
     #[error("{directory} is the present data of its volume, so it stays as it is")]
     Named { directory: String },
     #[error("{directory} is no longer the data of its volume")]
     NotNamed { directory: String },
+    #[error("the node no longer keeps {directory} as it was; repeat the command to restore a backup")]
+    NotKept { directory: String },
     #[error("the claim of the volume {volume} has been deleted")]
-    Deleted { volume: String },
+    Deleted { volume: VolumeName },
     #[error("the pod with the uid {uid} still has {directory}")]
     InUse { directory: String, uid: String },
     #[error("the data of the volume {volume} is no longer on its node; restore it from a backup")]
-    Missing { volume: String },
+    Missing { volume: VolumeName },
     #[error("cannot find the pods of the volume: {0}")]
     Pods(io::Error),
     #[error("cannot list the containers of the node: {0}")]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ::runtime::{Resource, failure};
 use api_objects::copies::Place;
 use api_objects::directories;
+use jiff::Timestamp;
 use json_tree::Value;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -109,6 +110,26 @@ impl Orders {
                 let pause = pause.insert(Pause::new(subject).await?);
                 work(link, &job(source(&opened, Some(pause))), Holder::Node(pause)).await
             }
+            Order::SendKept { place, changed } => {
+                let (_turn, _guards) = (turn(&self.senders).await, self.exclude(&subject).await);
+                let opened = self.open_kept(&subject, &place, changed).await?;
+                let job = Job::Send {
+                    source: source(&opened, None),
+                    scratch: scratch(&opened),
+                    stillness: Stillness::Paused,
+                };
+                let sent = work(link, &job, Holder::Node(pause.insert(Pause::new(subject).await?))).await;
+                drop(opened);
+                if let Err(error) = copies::lock(&self.shared, &place).await.give_back().await {
+                    tracing::debug!(%error, "failed to set a kept copy aside again, which the sweep repeats");
+                }
+                sent
+            }
+            Order::LastChange(place) => {
+                let opened = copies::lock(&self.shared, &place).await.open().await?;
+                let opened = opened.ok_or(OrderError::Missing { volume: place.volume })?;
+                Ok(Outcome { last_change: copies::last_change(opened).await, ..Outcome::default() })
+            }
             Order::Receive(target) => {
                 let busy = OrderError::Busy { limit: RECEIVERS_MAX, what: "incoming volumes" };
                 let (_turn, _guards) =
@@ -209,6 +230,21 @@ impl Orders {
         lock.open().await?.ok_or_else(|| OrderError::Missing { volume: place.volume.clone() })
     }
 
+    /// Opens a copy that no volume names. One that was replaced while this node was away has no time of its last change.
+    async fn open_kept(
+        &self,
+        subject: &Subject,
+        place: &Place,
+        changed: Option<Timestamp>,
+    ) -> Result<Opened, OrderError> {
+        let lock = self.unneeded(subject, place).await?;
+        let opened = match changed {
+            Some(changed) => lock.open_kept(changed).await?,
+            None => lock.open().await?,
+        };
+        opened.ok_or_else(|| OrderError::NotKept { directory: place.directory() })
+    }
+
     /// Locks a copy that may be replaced or removed: no pod has it, and the server confirms that its volume does not name it.
     async fn unneeded(&self, subject: &Subject, place: &Place) -> Result<CopyLock<'_>, OrderError> {
         let (lock, directory) = (copies::lock(&self.shared, place).await, place.directory());
@@ -251,6 +287,8 @@ fn places(order: &Order) -> Result<Vec<Place>, OrderError> {
         Order::Backup(sources) => sources.iter().map(|source| source.place.clone()).collect(),
         Order::Restore { target, .. } | Order::Receive(target) => vec![target.place.clone()],
         Order::Send { place, .. }
+        | Order::SendKept { place, .. }
+        | Order::LastChange(place)
         | Order::AwaitIdle(place)
         | Order::Retire(place)
         | Order::Discard(place) => {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api_objects::copies::Place;
 use api_objects::directories::{self, PROVISIONED_BY, PROVISIONER, RELEASED};
+use api_objects::ids::{CopyId, SnapshotId};
 use json_tree::json;
 use tokio::io::DuplexStream;
 use tokio::task::JoinHandle;
@@ -43,12 +44,16 @@ async fn check_refused(bench: &Bench, order: Order, expected: &str) {
     assert!(matches!(&answer, Message::Failed(text) if text.contains(expected)), "{order:?}: {answer:?}");
 }
 
-/// The orders that replace or remove a copy.
-fn changes(place: &Place) -> [Order; 4] {
+/// The orders that replace, remove or set aside a copy.
+fn changes(place: &Place) -> [Order; 5] {
     let target = Target { place: place.clone(), bytes: 1, file_system: None };
-    let restore =
-        Order::Restore { target: target.clone(), key: RepositoryKey(String::new()), snapshot: "a".into() };
-    [restore, Order::Receive(target), Order::Retire(place.clone()), Order::Discard(place.clone())]
+    let restore = Order::Restore {
+        target: target.clone(),
+        key: RepositoryKey(String::new()),
+        snapshot: SnapshotId::new("a"),
+    };
+    let send = Order::SendKept { place: place.clone(), changed: None };
+    [restore, send, Order::Receive(target), Order::Retire(place.clone()), Order::Discard(place.clone())]
 }
 
 #[tokio::test]
@@ -59,7 +64,7 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
         json!({ "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } } });
     named.assign(&mut volume, "elsewhere");
     bench.api.put("/api/v1/persistentvolumes", volume);
-    let invalid = Place { volume: "pvc-test".into(), copy: Some("../a".into()) };
+    let invalid = Place { copy: Some(CopyId::new("../a")), ..named.clone() };
     for (place, expected) in
         [(&named, "present data"), (&used, "the uid u still has"), (&invalid, "not the name")]
     {

@@ -158,6 +158,17 @@ impl CopyLock<'_> {
         self.lease().await.map(Some)
     }
 
+    /// Opens a deleted or retired copy for a worker, if it was last changed at this time. [`Self::give_back`] or else the sweep
+    /// sets it aside again.
+    pub async fn open_kept(&self, last_change: Timestamp) -> Result<Option<Opened>, VolumeError> {
+        if self.run(move |copy| copy.borrow(last_change)).await? { self.open().await } else { Ok(None) }
+    }
+
+    /// Sets aside what [`Self::open_kept`] has opened.
+    pub async fn give_back(&self) -> Result<(), VolumeError> {
+        self.run(CopyDirectory::give_back).await.map(drop)
+    }
+
     /// Creates an empty copy, which no pod gets before [`Self::complete`]. It replaces an incomplete one, a complete one only
     /// with `replace`, and never one that a pod has had.
     pub async fn create(
@@ -295,6 +306,11 @@ impl CopyLock<'_> {
             self.guard.run_to_end(async { tokio::task::spawn_blocking(move || work(&directory)).await });
         ended.await.map_err(VolumeError::io("change", &self.directory.path()))?
     }
+}
+
+/// The time after which no file of a copy has changed. `None` if that is unknown.
+pub async fn last_change(opened: Opened) -> Option<Timestamp> {
+    tokio::task::spawn_blocking(move || changed::walk(&opened.files)).await.ok().flatten()
 }
 
 /// Returns when a copy of `bytes` that is being filled must take no more of the disk. An image already has its space.

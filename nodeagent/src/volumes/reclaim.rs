@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use ::runtime::{Event, Resource, Source, Watch};
 use api_objects::copies::{Place, RESIZED};
 use api_objects::directories::{self as rules, KEPT, SETTING, UNUSED};
+use api_objects::ids::VolumeName;
 use api_objects::kept;
 use api_objects::tree::str_at;
 use jiff::Timestamp;
@@ -119,7 +120,7 @@ impl Reclaimer<'_> {
                 && Place::of(&volume).as_ref() == Some(&copy.place)
                 && let Err(error) = expansion::of_requested(self.shared, &copy.place, &volume).await
             {
-                tracing::debug!(%error, volume = copy.place.volume, "failed to enlarge a volume");
+                tracing::debug!(%error, volume = %copy.place.volume, "failed to enlarge a volume");
             }
         }
     }
@@ -171,7 +172,7 @@ async fn set_aside(shared: &Shared, name: &str) -> io::Result<bool> {
         return Ok(!rules::is_marked(&volume) && !is_next);
     }
     tracing::info!(volume = name, "setting aside the data of a deleted volume");
-    let place = Place::of(&volume).unwrap_or_else(|| Place { volume: name.to_owned(), copy: None });
+    let place = Place::of(&volume).unwrap_or_else(|| Place { volume: VolumeName::new(name), copy: None });
     copies::lock(shared, &place).await.set_aside(volume).await.map(|()| true).map_err(io::Error::other)
 }
 

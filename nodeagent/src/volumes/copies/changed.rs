@@ -26,11 +26,17 @@ struct Newest {
     files: usize,
 }
 
+/// The last change below `files`. `None` if they are too many, or cannot be read.
+pub(super) fn walk(files: &Path) -> Option<Timestamp> {
+    let mut newest = Newest::default();
+    tree::walk(files, &mut newest).ok().filter(|_| newest.files > 0)?;
+    newest.time.checked_add(TICK).ok()
+}
+
 /// The last change below `files` in the copy in `directory`, which no pod has.
 pub(super) fn find(directory: &Path, files: &Path) -> Option<Timestamp> {
-    let mut newest = Newest::default();
-    if tree::walk(files, &mut newest).is_ok() && newest.files > 0 {
-        return newest.time.checked_add(TICK).ok();
+    if let Some(time) = walk(files) {
+        return Some(time);
     }
     // An image that has come back and was never mounted still has the last result.
     let [image, record] =
@@ -46,12 +52,12 @@ pub(super) fn record(directory: &Path, changed: Timestamp, since: i64) {
     }
 }
 
-/// The time after which no file of a copy in `root` has changed.
-pub(super) fn read(root: &Path, kept: &DeletedVolume) -> Timestamp {
+/// The time after which no file of the copy in `directory` has changed.
+pub(super) fn read(directory: &Path, kept: &DeletedVolume) -> Timestamp {
     let recorded = || {
         // In the directory of a volume of the type hostPath, a pod could have written the file.
         kept.place.copy.as_ref()?;
-        let text = fs::read_to_string(root.join(kept.file()).join(FILE)).ok()?;
+        let text = fs::read_to_string(directory.join(FILE)).ok()?;
         text.strip_prefix(&format!("{} ", kept.since))?.parse().ok()
     };
     recorded()
@@ -98,7 +104,7 @@ mod tests {
             let status = file.metadata().unwrap();
             let changed = Timestamp::new(status.ctime(), status.ctime_nsec().try_into().unwrap()).unwrap();
             assert_eq!(
-                read(root.path(), &kept),
+                read(&directory, &kept),
                 if is_believed { changed + TICK } else { Timestamp::constant(6, 0) }
             );
         }

@@ -104,15 +104,18 @@ pub async fn volume(shared: &Shared, name: &str) -> io::Result<Option<Value>> {
 
 /// The value of [`KEPT`].
 pub async fn listing() -> io::Result<Option<String>> {
-    let all = all().await?;
-    let pairs = all.iter().rev().filter_map(|one| Some((one.place.volume.as_str(), one.owner.as_deref()?)));
+    let all = on_disk(|root| root.kept()).await?;
+    let pairs =
+        all.iter().rev().filter_map(|(one, _)| Some((one.place.volume.as_str(), one.owner.as_deref()?)));
     Ok(rules::listing(pairs))
 }
 
 /// The value of [`kept::COPIES`].
 pub async fn copies() -> io::Result<Option<String>> {
     on_disk(|root| {
-        Ok(kept::listing(root.deleted()?.iter().rev().map(|one| (&one.place, changed::read(root.0, one)))))
+        Ok(kept::listing(
+            root.kept()?.iter().rev().map(|(one, file)| (&one.place, changed::read(&root.0.join(file), one))),
+        ))
     })
     .await
 }

@@ -8,6 +8,7 @@
 //! | `mount/ballast` | takes the headroom of a filled image, as far as the files have not needed it |
 //! | `size` | the size of the volume in bytes, as far as the image has grown |
 //! | `changed` | when the files were last changed, as of the last deletion or retirement |
+//! | `borrowed` | exists while a worker reads a deleted or retired copy, which has its plain name for that time |
 //! | `incomplete` | exists while a worker fills the copy |
 //! | `unserved` | exists from then on, until a pod gets the copy |
 //!
@@ -20,6 +21,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf};
 
 use api_objects::copies::Place;
+use jiff::Timestamp;
 use json_tree::Value;
 use rustix::fs::FallocateFlags;
 use values::mountinfo;
@@ -28,7 +30,7 @@ use super::changed;
 use super::geometry::Format;
 use super::image::{self, Image, MOUNT};
 use super::leases::{self, Lease};
-use super::root::VolumeRoot;
+use super::root::{DeletedVolume, VolumeRoot};
 use crate::volumes::VolumeError;
 use crate::volumes::error::CopyError;
 
@@ -245,6 +247,7 @@ impl CopyDirectory {
 
     /// Records that pods may write to the copy. From then on, only the deletion of its volume or its retirement removes it.
     pub(super) fn serve(&self) -> Result<(), VolumeError> {
+        self.root().end_borrowing(&self.place).map_err(VolumeError::io("write to", &self.path()))?;
         let marker = self.path().join(UNSERVED);
         if self.stage()? == Stage::Unserved {
             let removed = fs::remove_file(&marker).and_then(|()| sync(&self.path()));
@@ -323,10 +326,36 @@ impl CopyDirectory {
             && self.stage()? == Stage::Absent
             && let Ok(Some(kept)) = self.root().deleted_of(&self.place.directory(), volume)
         {
-            changed::record(&self.root.join(kept.file()), changed::read(&self.root, &kept), now);
+            let directory = self.root.join(kept.file());
+            changed::record(&directory, changed::read(&directory, &kept), now);
         }
         let renamed = self.root().set_aside(&self.place.directory(), volume, now);
         renamed.map_err(VolumeError::io("rename", &self.path()))
+    }
+
+    /// Makes a deleted or retired copy readable, if it was last changed at this time. Returns whether it is.
+    pub(super) fn borrow(&self, last_change: Timestamp) -> Result<bool, VolumeError> {
+        let all = self.root().kept().map_err(VolumeError::io("read", &self.root))?;
+        let is_it = |(kept, file): &(DeletedVolume, String)| {
+            kept.place == self.place
+                && changed::read(&self.root.join(file), kept).as_millisecond() == last_change.as_millisecond()
+        };
+        match all.into_iter().rfind(is_it).filter(|_| self.place.copy.is_some()) {
+            Some((kept, file)) if file == kept.file() => {
+                self.root().borrow(&kept).map(|()| true).map_err(VolumeError::io("rename", &self.path()))
+            }
+            found => Ok(found.is_some()),
+        }
+    }
+
+    /// Undoes [`Self::borrow`], unless a worker still reads the copy. Returns whether the copy was borrowed.
+    pub(super) fn give_back(&self) -> Result<bool, VolumeError> {
+        let Some(kept) = self.root().borrowed(&self.place) else { return Ok(false) };
+        if !self.is_in_use()? {
+            self.put_away(kept.since)?;
+            self.root().give_back(&kept).map_err(VolumeError::io("rename", &self.path()))?;
+        }
+        Ok(true)
     }
 
     /// Unmounts the image for good. It keeps only the space of its files, if possible.
@@ -356,7 +385,7 @@ impl CopyDirectory {
         is_used_by_pods: impl FnOnce() -> Result<bool, VolumeError>,
     ) -> Result<(), VolumeError> {
         // The hook of a running backup may have frozen the file system, and a removal would wait for its end.
-        if leases::cover(&self.path()) {
+        if leases::cover(&self.path()) || self.give_back()? {
             return Ok(());
         }
         if self.stage()? == Stage::Incomplete {

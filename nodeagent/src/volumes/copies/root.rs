@@ -4,7 +4,7 @@
 //! Each change is therefore one rename, which survives a crash as a whole and needs no new inode on a full disk.
 
 use std::fs::{self, Permissions};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,6 +17,8 @@ const DELETED: &str = ".deleted.";
 const RETIRED: &str = ".retired.";
 /// The prefix of a directory whose files are being removed. It never comes back.
 const REMOVED: &str = ".removed.";
+/// The file in a deleted or retired copy that has its plain name while a worker reads it. It contains the name to go back to.
+const BORROWED: &str = "borrowed";
 
 /// Held from a look at the directories to the rename that follows from it.
 static RENAMING: Mutex<()> = Mutex::new(());
@@ -137,6 +139,54 @@ impl VolumeRoot<'_> {
         )
     }
 
+    /// Gives a deleted or retired copy its plain name, under which it can be mounted and is never removed.
+    pub(super) fn borrow(self, kept: &DeletedVolume) -> io::Result<()> {
+        assert!(
+            kept.place.copy.is_some(),
+            "the directory of a volume of the type hostPath belongs to its pods"
+        );
+        let _held = renaming();
+        let mut marker = fs::File::create(self.0.join(kept.file()).join(BORROWED))?;
+        marker.write_all(kept.file().as_bytes()).and_then(|()| marker.sync_all())?;
+        self.rename(&kept.file(), &kept.place.directory())
+    }
+
+    /// What a copy was before [`Self::borrow`], if it is borrowed.
+    pub(super) fn borrowed(self, place: &Place) -> Option<DeletedVolume> {
+        place.copy.as_ref()?;
+        let file = fs::read_to_string(self.0.join(place.directory()).join(BORROWED)).ok()?;
+        DeletedVolume::parse(&file).filter(|kept| kept.place == *place)
+    }
+
+    /// Undoes [`Self::borrow`]. The copy keeps its owner and its time of expiry.
+    pub(super) fn give_back(self, kept: &DeletedVolume) -> io::Result<()> {
+        let _held = renaming();
+        self.rename(&kept.place.directory(), &kept.file())?;
+        fs::remove_file(self.0.join(kept.file()).join(BORROWED))
+    }
+
+    /// Makes a borrowed copy an ordinary one, because its volume has come back and a pod gets it.
+    pub(super) fn end_borrowing(self, place: &Place) -> io::Result<()> {
+        let directory = self.0.join(place.directory());
+        match self.borrowed(place) {
+            Some(_) => {
+                fs::remove_file(directory.join(BORROWED)).and_then(|()| fs::File::open(directory)?.sync_all())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The deleted, retired and borrowed copies, the oldest first, each with the present name of its directory.
+    pub(super) fn kept(self) -> io::Result<Vec<(DeletedVolume, String)>> {
+        let _held = renaming();
+        let found = |file: String| {
+            Some((DeletedVolume::parse(&file).or_else(|| self.borrowed(&Place::parse(&file)?))?, file))
+        };
+        let mut all = Vec::from_iter(self.files()?.into_iter().filter_map(found));
+        all.sort();
+        Ok(all)
+    }
+
     /// Removes a directory in which nothing is mounted, unless it is gone or has been taken back.
     pub(super) fn remove(self, file: &str) -> io::Result<()> {
         let (held, removed) = (renaming(), format!("{REMOVED}{}", jiff::Timestamp::now().as_nanosecond()));
@@ -238,6 +288,27 @@ mod tests {
         root.remove(&deleted.file()).unwrap();
         assert!(read(root, &undeleted).ends_with("kubectl annotate pv pvc-a kontiki.local/used-"));
         assert!(root.files().unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_borrowed_copy_stays_listed_and_cannot_expire() {
+        let folder = tempfile::tempdir().unwrap();
+        let (root, place) = (VolumeRoot(folder.path()), Place::parse("pvc-a_first").unwrap());
+        let kept = DeletedVolume { since: 5, place: place.clone(), owner: Some("a".into()) };
+        fs::create_dir(folder.path().join(kept.file())).unwrap();
+        root.borrow(&kept).unwrap();
+        assert_eq!(
+            (root.deleted().unwrap(), root.kept().unwrap()),
+            (vec![], vec![(kept.clone(), place.directory())])
+        );
+        root.give_back(&root.borrowed(&place).unwrap()).unwrap();
+        assert_eq!(root.deleted().unwrap(), std::slice::from_ref(&kept));
+
+        // Its volume comes back meanwhile.
+        root.borrow(&kept).unwrap();
+        assert!(root.take_back(&place.directory(), &volume("a")).unwrap());
+        root.end_borrowing(&place).unwrap();
+        assert_eq!((root.borrowed(&place), root.kept().unwrap()), (None, vec![]));
     }
 
     #[test]

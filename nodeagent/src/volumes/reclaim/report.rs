@@ -149,7 +149,7 @@ fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Place, u64, u64
         let is_similar =
             |before: &u64| (*before > size) == (used > size) && (before / 2..before * 2).contains(&used);
         let is_listed = used > size / 100 * if before.is_some() { 85 } else { 90 };
-        is_listed.then(|| (place.volume.clone(), before.filter(is_similar).unwrap_or(used)))
+        is_listed.then(|| (place.volume.to_string(), before.filter(is_similar).unwrap_or(used)))
     };
     // A stray copy has the name of its volume too.
     let items: BTreeMap<String, u64> = uses.filter_map(item).collect();
