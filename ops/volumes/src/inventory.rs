@@ -7,10 +7,11 @@ use std::sync::Arc;
 use access::seal::Keyring;
 use api_objects::copies::{self, Place, Space};
 use api_objects::directories::{self, HOSTNAME, annotation};
+use api_objects::ids::{ClaimUid, VolumeName};
 use api_objects::tree::{at, list_at, str_at};
 use api_objects::volume_backups::Status;
 use json_tree::Value;
-use raft_store::{Entry, Revision, View};
+use raft_store::{Entry, Object, Revision, View};
 use runtime::Resource;
 
 /// The resource of volumes in the store.
@@ -31,7 +32,7 @@ pub struct State {
 #[derive(Clone, Debug)]
 pub struct Volume {
     /// Its name.
-    pub name: String,
+    pub name: VolumeName,
     /// Its uid.
     pub uid: String,
     /// The copy that it names.
@@ -43,7 +44,7 @@ pub struct Volume {
     /// The name of its claim, or empty.
     pub claim: String,
     /// The uid of its claim, or empty.
-    pub claim_uid: String,
+    pub claim_uid: ClaimUid,
     /// Its resource version.
     pub revision: Revision,
     /// The object, without the resource version.
@@ -74,7 +75,12 @@ impl State {
 
     /// The object of an entry, without its resource version.
     pub fn decode(&self, entry: &Entry) -> Option<Value> {
-        kontiki_backup::request::open(&entry.object, self.keyring.as_deref())
+        self.open(&entry.object)
+    }
+
+    /// As [`Self::decode`].
+    pub fn open(&self, object: &Object) -> Option<Value> {
+        kontiki_backup::request::open(object, self.keyring.as_deref())
     }
 }
 
@@ -102,13 +108,13 @@ impl Volume {
         let object = state.decode(entry)?;
         let text = |path| str_at(&object, path).to_owned();
         Some(Self {
-            name: entry.object.key.name.to_string(),
+            name: VolumeName::new(&*entry.object.key.name),
             uid: entry.object.uid.to_string(),
             place: Place::of(&object)?,
             hostname: directories::hostname(&object).to_owned(),
             namespace: text("spec.claimRef.namespace"),
             claim: text("spec.claimRef.name"),
-            claim_uid: text("spec.claimRef.uid"),
+            claim_uid: ClaimUid::new(directories::claim_uid(&object)),
             revision: entry.revision,
             object,
         })
@@ -117,7 +123,7 @@ impl Volume {
     /// The built-in volume that a claim is bound to.
     pub fn of_claim(state: &State, claim: &Value) -> Option<Self> {
         let volume = Self::read(state, str_at(claim, "spec.volumeName"))?;
-        (volume.claim_uid == str_at(claim, "metadata.uid")).then_some(volume)
+        (volume.claim_uid.as_str() == str_at(claim, "metadata.uid")).then_some(volume)
     }
 
     /// The claim that it is bound to.
@@ -148,7 +154,11 @@ impl Volume {
 
     /// `NAMESPACE/CLAIM`, or its own name if it has no claim.
     pub fn label(&self) -> String {
-        if self.claim.is_empty() { self.name.clone() } else { format!("{}/{}", self.namespace, self.claim) }
+        if self.claim.is_empty() {
+            self.name.to_string()
+        } else {
+            format!("{}/{}", self.namespace, self.claim)
+        }
     }
 }
 
@@ -206,7 +216,7 @@ pub fn group(state: &State, volume: &Volume, includes: &dyn Fn(&Volume) -> bool)
 
 /// Divides volumes into those that must be backed up at one instant.
 pub fn groups(state: &State, volumes: Vec<Volume>) -> Vec<Vec<Volume>> {
-    let mut left: BTreeSet<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
+    let mut left: BTreeSet<VolumeName> = volumes.iter().map(|volume| volume.name.clone()).collect();
     let mut groups = Vec::new();
     for volume in volumes {
         if left.contains(&volume.name) {

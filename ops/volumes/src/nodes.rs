@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     fn order() -> Order {
-        Order::AwaitIdle(Place { volume: "pvc-a".to_owned(), copy: None })
+        Order::AwaitIdle(Place::parse("pvc-a").unwrap())
     }
 
     #[tokio::test(start_paused = true)]

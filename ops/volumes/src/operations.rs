@@ -36,7 +36,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-pub use plan::pods::groups;
+pub use plan::pods::claims_of_each;
 pub use plan::volumes::{claims_on, left_on};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;

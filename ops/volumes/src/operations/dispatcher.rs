@@ -6,18 +6,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_objects::copies::Place;
 use command::failure::{Code, Failure};
-use jiff::Timestamp;
+use restore_plan::VolumeStates;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
-use volume_data::orders::Order;
+use tokio::time::{Instant, sleep, timeout};
+use volume_data::orders::{Order, Outcome};
 
 use super::environment::Environment;
 use super::objects::{Objects, Write};
 use super::plan::attempt::{self, Abort};
 use super::plan::{admission, cleanup, offers};
-use super::record::{Disposal, Leftover, Offer, Operation, Phase, Record};
+use super::record::{Disposal, Leftover, Location, Offer, Operation, Phase, Record};
 use super::{executor, transfer};
 use crate::backups;
 
@@ -35,6 +36,8 @@ const ADMISSIONS_MAX: usize = 16;
 const JOBS_MAX: usize = 4;
 /// The pause after a failed job, which doubles up to the second value.
 const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_mins(2)];
+/// How long a node may take to find the last change of a volume. The leader waits two minutes for an offer.
+const WALK_MAX: Duration = Duration::from_secs(20);
 /// How often an update of a record is tried while other servers write it.
 const UPDATES_MAX: usize = 10;
 
@@ -130,9 +133,10 @@ impl Dispatcher {
     /// What every server does.
     fn take_part(&mut self, objects: &dyn Objects, operation: &Operation, own: &str) {
         let (environment, Operation { id, record, .. }) = (self.environment.clone(), operation);
+        let offered = record.request.search().and_then(|search| search.offers.get(own));
         let has_offered =
-            record.offers.get(own).is_some_and(|offer| offer.failure.is_none() || record.cluster.is_none());
-        if record.phase == Phase::Pending && record.reads_backups() && !has_offered {
+            offered.is_some_and(|offer| offer.failure.is_none() || record.request.cluster().is_none());
+        if record.phase == Phase::Pending && !has_offered && offers::are_needed(objects, record) {
             self.start(id, Job::Offer, || offer(environment, operation.clone()));
         } else if record.phase.is_running()
             && record.server == own
@@ -181,10 +185,10 @@ impl Dispatcher {
     /// The write for one pending record. The next pass decides about the others, so that it sees this one.
     fn admit(&mut self, objects: &dyn Objects, all: &[Operation], own: &str) -> Option<Write> {
         let is_due = |one: &&Operation| {
-            let Record { kind, phase, is_dry_run, .. } = one.record;
-            phase == Phase::Pending
+            let (Record { phase, is_dry_run, .. }, kind) = (&one.record, one.record.kind());
+            *phase == Phase::Pending
                 && self.known[&one.id].decided.is_none_or(|at| at.elapsed() >= ADMISSION_EVERY)
-                && (is_dry_run || one.is_cancelled() || admission::has_turn(kind, all))
+                && (*is_dry_run || one.is_cancelled() || admission::has_turn(kind, all))
         };
         let mut due = Vec::from_iter(all.iter().filter(is_due));
         if due.len() > ADMISSIONS_MAX {
@@ -200,7 +204,7 @@ impl Dispatcher {
             let (is_enabled, filters) = (environment.is_enabled(), environment.filters());
             let inputs = admission::Inputs { now, own, servers: &servers, is_enabled, operations: all, copy, unchanged, filters };
             let record = admission::next(objects, operation, &inputs)?;
-            tracing::info!(id = operation.id, kind = ?record.kind, phase = ?record.phase, note = record.message, "operation on volumes");
+            tracing::info!(id = operation.id, kind = ?record.kind(), phase = ?record.phase, note = record.message, "operation on volumes");
             Some(operation.write(record, now))
         })
     }
@@ -240,32 +244,35 @@ impl Dispatcher {
 /// Adds the best backups of this server to a record. Only the first failure is written, although a restored cluster asks again.
 async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Result<(), Failure> {
     let record = &operation.record;
-    let (destinations, sources) = {
-        let objects = environment.objects();
-        let sources = record.claims.iter().map(|claim| {
-            let volume = offers::source(&*objects, record, claim);
-            let copy = offers::copy(&*objects, &volume);
-            offers::Backups { claim: claim.name.clone(), volume, copy, snapshots: Vec::new() }
-        });
-        (offers::destinations(&*objects, record, environment.destination()), Vec::from_iter(sources))
+    let (destinations, states, in_use) = {
+        let objects = &*environment.objects();
+        let destinations = offers::destinations(objects, record, environment.destination());
+        (destinations, offers::states(objects, record), offers::in_use(objects, record))
     };
     let mut all = Vec::new();
     for destination in destinations {
-        let (snapshots, failure) = match listed(&*environment, &destination, &sources).await {
-            Ok(mut found) => {
-                found.iter_mut().for_each(|own| backups::keep_named(&mut own.snapshots, record.named));
-                // With a name, the backups of the present copy have no priority.
-                (offers::pick(&found, record.at.or(record.named.and(Some(Timestamp::MAX)))), None)
-            }
-            Err(failure) => (BTreeMap::new(), Some(failure)),
-        };
-        all.push(Offer { destination, snapshots, failure });
+        all.push(match listed(&*environment, &destination, states.clone()).await {
+            Ok(listed) => Offer { destination, snapshots: offers::pick(record, listed), ..Offer::default() },
+            Err(failure) => Offer { destination, failure: Some(failure), ..Offer::default() },
+        });
     }
-    let best = all.into_iter().max_by_key(offers::rank).unwrap_or_default();
+    let mut best = all.into_iter().max_by_key(offers::rank).unwrap_or_default();
+    for (claim, volume, Location { node, copy, .. }) in in_use {
+        // Without an answer, as from an agent of an earlier version, the data counts as changed. The restore then keeps it.
+        let asking = transfer::execute(&*environment, &node, Order::LastChange(Place { volume, copy }));
+        let Ok(Ok(Outcome { last_change: Some(changed), .. })) = timeout(WALK_MAX, asking).await else {
+            break;
+        };
+        best.changed.insert(claim, changed);
+        if record.request.moment().at < Some(changed) {
+            break;
+        }
+    }
     let own = environment.id();
     update(&*environment, &operation.id, &|now| {
         let is_asked = now.phase == Phase::Pending && now.attempt == record.attempt;
-        let before = now.offers.insert(own.clone(), best.clone());
+        let before =
+            now.request.search_mut().and_then(|search| search.offers.insert(own.clone(), best.clone()));
         is_asked && before.is_none_or(|before| before.failure.is_some() && best.failure.is_none())
     })
     .await?;
@@ -275,16 +282,16 @@ async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Resul
 async fn listed(
     environment: &dyn Environment,
     destination: &Path,
-    sources: &[offers::Backups],
-) -> Result<Vec<offers::Backups>, Failure> {
-    let mut found = Vec::new();
-    for source in sources {
-        if api_objects::directories::is_name(&source.volume) {
-            let snapshots = environment.snapshots(destination, &source.volume).await?;
-            found.push(offers::Backups { snapshots, ..source.clone() });
-        }
+    mut all: Vec<VolumeStates>,
+) -> Result<Vec<VolumeStates>, Failure> {
+    for states in &mut all {
+        let snapshots = match api_objects::directories::is_name(&states.name) {
+            true => environment.snapshots(destination, &states.name).await?,
+            false => Vec::new(),
+        };
+        states.backups = Some(snapshots.iter().map(backups::described).collect());
     }
-    Ok(found)
+    Ok(all)
 }
 
 async fn clean_up(environment: Arc<dyn Environment>, id: String, step: cleanup::Step) -> Result<(), Failure> {

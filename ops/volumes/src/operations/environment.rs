@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use api_objects::ids::VolumeName;
 use command::failure::Failure;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
@@ -40,7 +41,7 @@ pub(super) trait Environment: Send + Sync {
     fn open<'a>(&'a self, node: &'a str, order: Order) -> Reply<'a, (Sender, Receiver)>;
     /// The destination of the schedule.
     fn destination(&self) -> Option<PathBuf>;
-    fn snapshots<'a>(&'a self, destination: &'a Path, volume: &'a str) -> Reply<'a, Vec<Snapshot>>;
+    fn snapshots<'a>(&'a self, destination: &'a Path, volume: &'a VolumeName) -> Reply<'a, Vec<Snapshot>>;
     fn restore<'a>(
         &'a self,
         source: &'a Source,
@@ -49,7 +50,7 @@ pub(super) trait Environment: Send + Sync {
     ) -> Reply<'a, Outcome>;
     fn back_up<'a>(
         &'a self,
-        volumes: Vec<String>,
+        volumes: Vec<VolumeName>,
         of_objects: Option<Timestamp>,
         destination: &'a Path,
         progress: OnProgress<'a>,

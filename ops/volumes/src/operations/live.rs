@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::copies::OPERATION;
+use api_objects::ids::VolumeName;
 use api_objects::tree::set;
 use command::failure::{Code, Failure, Step as _};
 use jiff::Timestamp;
@@ -15,6 +16,7 @@ use json_tree::Value;
 use raft_store::{
     Entry, Interest, Operation, Origin, Precondition, Random, Revision, Seams, Term, Transaction,
 };
+use restore_plan::BackupKind;
 use runtime::{DeleteOptions, Resource, failure};
 use tokio::sync::Notify;
 use volume_data::orders::{Order, Outcome, Snapshot, Target};
@@ -176,7 +178,7 @@ impl Environment for Live {
         backups::destination(&self.context.state())
     }
 
-    fn snapshots<'a>(&'a self, destination: &'a Path, volume: &'a str) -> Reply<'a, Vec<Snapshot>> {
+    fn snapshots<'a>(&'a self, destination: &'a Path, volume: &'a VolumeName) -> Reply<'a, Vec<Snapshot>> {
         backups::snapshots(&self.context, destination, volume)
     }
 
@@ -191,7 +193,7 @@ impl Environment for Live {
 
     fn back_up<'a>(
         &'a self,
-        volumes: Vec<String>,
+        volumes: Vec<VolumeName>,
         of_objects: Option<Timestamp>,
         destination: &'a Path,
         progress: OnProgress<'a>,
@@ -202,7 +204,7 @@ impl Environment for Live {
                 volumes.iter().map(|name| Volume::read(&state, name)).collect()
             };
             let group = group.ok_or_else(|| Failure::new(Code::NotFound, "a volume was deleted"))?;
-            backups::back_up(&self.context, &group, destination, backups::Kind::Manual(of_objects), progress)
+            backups::back_up(&self.context, &group, destination, BackupKind::Manual(of_objects), progress)
                 .await
         })
     }

@@ -1,19 +1,21 @@
 //! The record of an operation: a ConfigMap in kube-system. A command writes the request, and the servers add all that another
 //! server needs to continue.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+mod claim;
+mod request;
+#[cfg(test)]
+mod tests;
 
 use api_objects::copies::{OPERATION, Place};
 pub use api_objects::volume_operations::LABEL;
 use command::failure::Failure;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use kontiki_backup::history::NamedBackup;
-use kontiki_backup::selection::KeptCopy;
 use serde::{Deserialize, Serialize};
-use volume_data::orders::{Progress, Target};
+use volume_data::orders::Progress;
 
+pub use self::claim::{Claim, Location, Origin};
+pub use self::request::{Backup, ClusterRestore, Kind, Move, Offer, Recover, Request, Restore, Search};
 use super::objects::{self, CONFIG_MAPS, Objects, Write};
 
 /// The namespace of the records.
@@ -35,11 +37,12 @@ pub struct Operation {
 }
 
 /// One operation on claims that share pods.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
     /// What is to be done.
-    pub kind: Kind,
+    #[serde(flatten)]
+    pub request: Request,
     /// How far it is.
     #[serde(default)]
     pub phase: Phase,
@@ -47,39 +50,12 @@ pub struct Record {
     pub namespace: String,
     /// The claims. A move gets the other claims of their pods.
     pub claims: Vec<Claim>,
-    /// The claims that stay untouched because they have no backup.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub skipped: Vec<String>,
-    /// The node that the user has chosen.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub to: Option<String>,
-    /// The node whose volumes are recovered.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub lost: Option<String>,
-    /// No later backup is restored. For a backup, it is the time of the backup of the objects that it belongs to.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub at: Option<Timestamp>,
-    /// The backup of the objects that the user has named. A restore takes no data of a later one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub named: Option<NamedBackup>,
-    /// A later restore of this revision gives the volumes the copies back that this one replaces.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub undo_revision: Option<u64>,
-    /// The directory or URL of the backups; by default that of the schedule or of the last backup.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub destination: Option<PathBuf>,
     /// Whether it ends after the choice of backups and nodes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_dry_run: bool,
     /// Whether a server has asked for it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_automatic: bool,
-    /// Set if it is a part of the restore of a cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<ClusterRestore>,
-    /// The backups that each server has, by its id.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub offers: BTreeMap<String, Offer>,
     /// The id of the server that executes the attempt. The request for a backup names it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub server: String,
@@ -115,23 +91,6 @@ pub struct Record {
     pub leftovers: Vec<Leftover>,
 }
 
-/// The kinds of operation.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Kind {
-    /// Takes volumes to another node, or converts their directories.
-    #[default]
-    Move,
-    /// Gives claims the data of a backup.
-    Restore,
-    /// Starts the volumes of a lost node elsewhere, from their latest backups.
-    Recover,
-    /// Gives a new claim the data of another one.
-    Clone,
-    /// Backs up volumes now.
-    Backup,
-}
-
 /// The phases of an operation, in their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -151,85 +110,6 @@ pub enum Phase {
     Failed,
     /// No volume was changed, at the request of a user.
     Cancelled,
-}
-
-/// One claim of an operation. A request needs only the name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Claim {
-    /// Its name.
-    pub name: String,
-    /// The volume whose backup is restored, or which is cloned; by default that of the claim.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub source: String,
-    /// Its uid.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub uid: String,
-    /// The name of its volume.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub volume: String,
-    /// The size of its volume.
-    #[serde(skip_serializing_if = "is_default")]
-    pub bytes: u64,
-    /// The file system of the new copy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub file_system: Option<String>,
-    /// The copy that the volume names; `None` if the operation creates the volume.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub from: Option<Location>,
-    /// Whether the node of that copy counts as lost, and gets no order.
-    #[serde(skip_serializing_if = "is_default")]
-    pub is_lost: bool,
-    /// The copy of the source of a clone.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub original: Option<Location>,
-    /// The new copy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub to: Option<Location>,
-    /// The copy that a restore switches to, instead of filling a new one. All claims of an operation have one, or none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub kept: Option<KeptCopy>,
-    /// The id of the backup.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub snapshot: String,
-    /// The instant that the backup shows.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub time: Option<Timestamp>,
-}
-
-/// A copy of a volume on a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Location {
-    /// The name of the node.
-    pub node: String,
-    /// Its host name label.
-    pub host: String,
-    /// As in [`Place`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub copy: Option<String>,
-}
-
-/// What the operations of a restored cluster know about its nodes, whose status is that of the backup at first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ClusterRestore {
-    /// A node is present if it has renewed its lease after this revision.
-    pub revision: u64,
-    /// From then on, an absent node counts as lost.
-    pub wait_until: Timestamp,
-}
-
-/// The backups that one server can restore.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Offer {
-    /// Where they are.
-    pub destination: PathBuf,
-    /// The id and the instant of a backup, by the name of the claim.
-    pub snapshots: BTreeMap<String, (String, Timestamp)>,
-    /// Why the server cannot list the backups.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub failure: Option<Failure>,
 }
 
 /// A copy that no volume names.
@@ -296,15 +176,52 @@ impl Operation {
 
 impl Record {
     /// A request for these claims.
-    pub fn new(kind: Kind, namespace: &str, claims: impl IntoIterator<Item = String>) -> Self {
-        let claims = claims.into_iter().map(|name| Claim { name, ..Claim::default() }).collect();
-        Self { kind, namespace: namespace.to_owned(), claims, ..Self::default() }
+    pub fn new(request: Request, namespace: &str, claims: impl IntoIterator<Item = String>) -> Self {
+        Self {
+            request,
+            phase: Phase::Pending,
+            namespace: namespace.to_owned(),
+            claims: claims.into_iter().map(|name| Claim { name, ..Claim::default() }).collect(),
+            is_dry_run: false,
+            is_automatic: false,
+            server: String::new(),
+            attempt: 0,
+            beat: 0,
+            updated: None,
+            finished: None,
+            progress: Progress::default(),
+            message: String::new(),
+            failure: None,
+            warnings: Vec::new(),
+            pods: Vec::new(),
+            leftovers: Vec::new(),
+        }
+    }
+
+    /// The kind of its request.
+    pub fn kind(&self) -> Kind {
+        self.request.kind()
+    }
+
+    /// The claims that stay untouched because no earlier state of them exists.
+    pub fn skipped(&self) -> &[String] {
+        self.request.search().map_or(&[], |search| &search.skipped)
+    }
+
+    /// As in [`Search::undo_revision`].
+    pub fn undo_revision(&self) -> Option<u64> {
+        self.request.search()?.undo_revision
+    }
+
+    /// Without the offers, which matter only until the admission.
+    pub fn without_offers(mut self) -> Self {
+        self.request.search_mut().into_iter().for_each(|search| search.offers.clear());
+        self
     }
 
     /// The ConfigMap for a new operation.
     pub fn config_map(&self, id: &str) -> Value {
-        let metadata =
-            json!({"namespace": NAMESPACE, "name": format!("{OPERATION}{id}"), "labels": {LABEL: self.kind}});
+        let metadata = json!({"namespace": NAMESPACE, "name": format!("{OPERATION}{id}"), "labels": {LABEL: self.kind()}});
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {RECORD: self.text()}})
     }
 
@@ -316,16 +233,11 @@ impl Record {
     /// The record of an operation that has ended in this phase.
     pub(super) fn ended(self, phase: Phase, failure: Option<Failure>, now: Timestamp) -> Self {
         let message = failure.as_ref().map(Failure::summary).unwrap_or_default();
-        Self { phase, message, failure, finished: Some(now), offers: BTreeMap::new(), ..self }
+        Self { phase, message, failure, finished: Some(now), ..self.without_offers() }
     }
 
     pub(super) fn has_claim(&self, name: &str) -> bool {
         self.claims.iter().any(|claim| claim.name == name)
-    }
-
-    pub(super) fn reads_backups(&self) -> bool {
-        matches!(self.kind, Kind::Restore | Kind::Recover)
-            && self.claims.iter().any(|claim| claim.kept.is_none())
     }
 }
 
@@ -338,26 +250,6 @@ impl Phase {
     /// Whether a server executes an attempt.
     pub(super) fn is_running(self) -> bool {
         matches!(self, Self::Copying | Self::Stopping)
-    }
-}
-
-impl Claim {
-    pub(super) fn place(&self, location: &Location) -> Place {
-        Place { volume: self.volume.clone(), copy: location.copy.clone() }
-    }
-
-    /// The copy that the attempt fills, with its node. Only this one may be discarded.
-    pub(super) fn target(&self) -> Option<(&str, Target)> {
-        let to = self.to.as_ref().filter(|_| self.kept.is_none())?;
-        Some((
-            &to.node,
-            Target { place: self.place(to), bytes: self.bytes, file_system: self.file_system.clone() },
-        ))
-    }
-
-    /// The old copy, if its node takes orders.
-    pub(super) fn reachable(&self) -> Option<&Location> {
-        self.from.as_ref().filter(|_| !self.is_lost)
     }
 }
 

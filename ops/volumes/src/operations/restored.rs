@@ -9,7 +9,7 @@ use api_objects::copies::OPERATION;
 use api_objects::tree::str_at;
 use command::failure::{Failure, Step as _};
 use jiff::{SignedDuration, Timestamp};
-use kontiki_backup::history::NamedBackup;
+use restore_plan::{Moment, NamedBackup};
 use serde::{Deserialize, Serialize};
 
 use super::environment::Environment as _;
@@ -19,7 +19,7 @@ use super::objects::{self, CONFIG_MAPS, Objects, PODS, Write};
 use super::plan::nodes::Nodes;
 use super::plan::pods::{self, Deletion};
 use super::plan::volumes;
-use super::record::{ClusterRestore, Kind, NAMESPACE, OF_CLUSTER, Operation, Record};
+use super::record::{ClusterRestore, NAMESPACE, OF_CLUSTER, Operation, Record, Request, Restore, Search};
 
 /// The file in the directory of the store.
 const FILE: &str = "restored.json";
@@ -70,7 +70,7 @@ impl Restored {
         let Some(VolumeRestore { at, named, destination, wait, .. }) = &self.volumes else {
             return (writes, None);
         };
-        let mut begun = Operation::all(objects).into_iter().filter_map(|one| one.record.cluster);
+        let mut begun = Operation::all(objects).into_iter().filter_map(|one| one.record.request.cluster());
         if let Some(cluster) = begun.find(|cluster| cluster.revision == self.revision) {
             return (writes, Some(cluster));
         }
@@ -81,14 +81,10 @@ impl Restored {
         let mut number = 0;
         for (namespace, claims) in volumes::claims_on(objects, None) {
             for group in pods::groups(objects, &namespace, &claims) {
-                let (at, destination) = (Some(*at), Some(destination.clone()));
-                let record = Record {
-                    at,
-                    named: *named,
-                    destination,
-                    cluster,
-                    ..Record::new(Kind::Restore, &namespace, group)
-                };
+                let moment = Moment { at: Some(*at), revision: None, named: *named };
+                let search = Search { destination: Some(destination.clone()), ..Search::default() };
+                let record =
+                    Record::new(Request::Restore(Restore { moment, cluster, search }), &namespace, group);
                 number += 1;
                 writes.push(Write::put(
                     CONFIG_MAPS,
@@ -141,7 +137,7 @@ pub(super) async fn finish(live: &Live, server_dir: &Path, cluster: Option<Clust
             tracing::warn!(failure = failure.summary(), "cannot remove the pods of the lost nodes");
         }
     }
-    let is_open = |one: &Operation| one.record.cluster.is_some() && !one.record.phase.is_finished();
+    let is_open = |one: &Operation| one.record.request.cluster().is_some() && !one.record.phase.is_finished();
     while live.context.original_password().is_some() && Operation::all(&*live.objects()).iter().any(is_open) {
         tokio::time::sleep(RETRY).await;
     }

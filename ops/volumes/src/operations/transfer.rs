@@ -1,9 +1,9 @@
 //! Gives the orders of one attempt to the nodes, and pipes the data from one node to another. It writes nothing to the store.
 
-use std::path::Path;
 use std::time::Duration;
 
 use api_objects::copies::Place;
+use api_objects::ids::SnapshotId;
 use command::failure::{Code, Failure};
 use futures::future::{try_join, try_join_all};
 use tokio::sync::watch;
@@ -12,7 +12,7 @@ use volume_data::orders::{Message, Order, Outcome, Progress, Stillness};
 
 use super::environment::Environment;
 use super::plan::attempt::{Orders, Stage};
-use super::record::{Claim, Kind, Record};
+use super::record::{Backup, Claim, Location, Origin, Record, Request};
 use crate::backups::Source;
 use crate::nodes::{Receiver, Sender};
 
@@ -69,18 +69,18 @@ impl<'a> Transfer<'a> {
 
     /// Ends in the stage `Complete` or `Failed`. Dropping the future cancels all orders.
     pub(super) async fn run(&self) {
-        let result = match self.record.kind {
-            Kind::Backup => self.back_up().await,
-            Kind::Move => self.pipe_all().await,
-            Kind::Clone | Kind::Restore | Kind::Recover => self.fill_all().await,
+        let result = match &self.record.request {
+            Request::Backup(request) => self.back_up(request).await,
+            Request::Move(_) => self.pipe_all().await,
+            Request::Clone | Request::Restore(_) | Request::Recover(_) => self.fill_all().await,
         };
         self.enter(result.map_or_else(Stage::Failed, Stage::Complete));
     }
 
-    async fn back_up(&self) -> Result<Outcome, Failure> {
+    async fn back_up(&self, Backup { destination, of_objects }: &Backup) -> Result<Outcome, Failure> {
         let volumes = self.record.claims.iter().map(|claim| claim.volume.clone()).collect();
         self.environment
-            .back_up(volumes, self.record.at, self.destination()?, &|progress| self.report(0, progress))
+            .back_up(volumes, *of_objects, destination, &|progress| self.report(0, progress))
             .await
     }
 
@@ -98,20 +98,24 @@ impl<'a> Transfer<'a> {
     /// The copies are complete before the pods stop. One after another, they need one worker on a node.
     async fn fill_all(&self) -> Result<Outcome, Failure> {
         let mut outcomes = Vec::new();
-        for (index, claim) in self.record.claims.iter().enumerate().filter(|(_, claim)| claim.kept.is_none())
+        for (index, claim) in
+            self.record.claims.iter().enumerate().filter(|(_, claim)| !claim.returns_to_kept())
         {
-            outcomes.push(match self.record.kind {
-                Kind::Clone => self.pipe(index, claim, Stillness::Paused).await?,
-                _ => self.restore(index, claim).await?,
+            outcomes.push(match &claim.origin {
+                Origin::Backup { snapshot, .. } => self.restore(index, claim, snapshot).await?,
+                Origin::Clone { .. } | Origin::Kept { .. } => {
+                    self.pipe(index, claim, Stillness::Paused).await?
+                }
+                Origin::Unchanged { .. } | Origin::Own {} => return Err(incomplete()),
             });
         }
         self.drain().await?;
         Ok(merged(outcomes))
     }
 
-    async fn restore(&self, index: usize, claim: &Claim) -> Result<Outcome, Failure> {
-        let destination = self.destination()?.to_owned();
-        let source = Source { destination, volume: claim.source.clone(), snapshot: claim.snapshot.clone() };
+    async fn restore(&self, index: usize, claim: &Claim, snapshot: &SnapshotId) -> Result<Outcome, Failure> {
+        let destination = self.record.request.destination().cloned().ok_or_else(incomplete)?;
+        let source = Source { destination, volume: claim.source.clone(), snapshot: snapshot.clone() };
         let to = claim.target().ok_or_else(incomplete)?;
         self.environment.restore(&source, to, &|progress| self.report(index, progress)).await
     }
@@ -130,17 +134,20 @@ impl<'a> Transfer<'a> {
     }
 
     async fn pipe(&self, index: usize, claim: &Claim, stillness: Stillness) -> Result<Outcome, Failure> {
-        let (volume, from) = match &claim.original {
-            Some(original) => (&claim.source, original),
-            None => (&claim.volume, claim.from.as_ref().ok_or_else(incomplete)?),
+        let of_source = |copy: &Location| Place { volume: claim.source.clone(), copy: copy.copy.clone() };
+        let (from, order) = match &claim.origin {
+            Origin::Clone { original } => (original, Order::Send { place: of_source(original), stillness }),
+            Origin::Kept { kept, changed, .. } => {
+                (kept, Order::SendKept { place: of_source(kept), changed: *changed })
+            }
+            _ => {
+                let from = claim.from.as_ref().ok_or_else(incomplete)?;
+                (from, Order::Send { place: claim.place(from), stillness })
+            }
         };
-        let (place, (node, target)) = (
-            Place { volume: volume.clone(), copy: from.copy.clone() },
-            claim.target().ok_or_else(incomplete)?,
-        );
+        let (node, target) = claim.target().ok_or_else(incomplete)?;
         let (to_target, of_target) = self.environment.open(node, Order::Receive(target)).await?;
-        let (to_source, mut of_source) =
-            self.environment.open(&from.node, Order::Send { place, stillness }).await?;
+        let (to_source, mut of_source) = self.environment.open(&from.node, order).await?;
         let ends = Ends { index, is_old: from.copy.is_none(), to_source, to_target };
         let result = try_join(outcome(of_target), self.forward(&ends, &mut of_source, stillness)).await;
         // A target can be full before the source has reported its size, which explains the failure.
@@ -216,10 +223,6 @@ impl<'a> Transfer<'a> {
                 .for_each(|own| *own = progress);
             false
         });
-    }
-
-    fn destination(&self) -> Result<&Path, Failure> {
-        self.record.destination.as_deref().ok_or_else(incomplete)
     }
 }
 

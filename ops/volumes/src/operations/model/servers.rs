@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_objects::ids::{SnapshotId, VolumeName};
 use api_objects::tree::set;
 use command::failure::{Code, Failure};
 use jiff::Timestamp;
@@ -183,9 +184,9 @@ impl Environment for ModelServer {
         Some("/backups".into())
     }
 
-    fn snapshots<'a>(&'a self, _: &'a Path, _: &'a str) -> Reply<'a, Vec<Snapshot>> {
+    fn snapshots<'a>(&'a self, _: &'a Path, _: &'a VolumeName) -> Reply<'a, Vec<Snapshot>> {
         let snapshot =
-            Snapshot { id: "s".to_owned(), time: Timestamp::UNIX_EPOCH, bytes: 1, tags: Vec::new() };
+            Snapshot { id: SnapshotId::new("s"), time: Timestamp::UNIX_EPOCH, bytes: 1, tags: Vec::new() };
         Box::pin(async { Ok(vec![snapshot]) })
     }
 
@@ -209,7 +210,7 @@ impl Environment for ModelServer {
 
     fn back_up<'a>(
         &'a self,
-        _: Vec<String>,
+        _: Vec<VolumeName>,
         _: Option<Timestamp>,
         _: &'a Path,
         _: OnProgress<'a>,

@@ -18,7 +18,7 @@ use crate::operations::fixtures::{self, SHOP};
 use crate::operations::objects::{
     self, CONFIG_MAPS, Change, Listed, NODES, Objects as _, PODS, VOLUMES, Write,
 };
-use crate::operations::record::{CANCEL, Kind, NAMESPACE, Operation, Phase, Record};
+use crate::operations::record::{CANCEL, Kind, NAMESPACE, Operation, Phase, Record, Recover, Request};
 
 pub(super) const SERVERS: usize = 3;
 /// The data of every backup.
@@ -117,8 +117,8 @@ impl Shared {
 
 impl World {
     fn new(seed: u64, kind: Kind, bug: Option<Bug>) -> Self {
-        let first = NAMES
-            .map(|name| ("m".to_owned(), Place { volume: name.to_owned(), copy: Some("first".to_owned()) }));
+        let first =
+            NAMES.map(|name| ("m".to_owned(), Place::parse(&format!("{name}_first")).expect("a place")));
         let mut world = Self {
             random: seed,
             kind,
@@ -133,7 +133,7 @@ impl World {
             delayed: 0,
             cancel_after: None,
             copies: first.iter().map(|held| (held.clone(), 0)).collect(),
-            written: first.iter().map(|held| (held.1.volume.clone(), (0, held.clone()))).collect(),
+            written: first.iter().map(|held| (held.1.volume.to_string(), (0, held.clone()))).collect(),
             running: BTreeMap::new(),
             chosen: BTreeMap::new(),
         };
@@ -143,12 +143,16 @@ impl World {
             set(&mut pod, "spec.nodeName", "m");
             world.put(PODS, pod);
         }
-        let mut record = Record::new(kind, SHOP, ["a".to_owned(), "b".to_owned()]);
+        let request = match kind {
+            Kind::Restore => Request::Restore(Default::default()),
+            Kind::Recover => Request::Recover(Recover { lost: "m".to_owned(), ..Recover::default() }),
+            _ => Request::Move(Default::default()),
+        };
+        let record = Record::new(request, SHOP, ["a".to_owned(), "b".to_owned()]);
         if kind == Kind::Recover {
             let mut node = fixtures::node("m");
             node["status"]["conditions"][0]["status"] = "Unknown".into();
             world.put(NODES, node);
-            record.lost = Some("m".to_owned());
         }
         world.put(CONFIG_MAPS, record.config_map("x"));
         world
@@ -261,7 +265,7 @@ impl World {
         }
         for held in self.running.get(&uid).into_iter().flatten() {
             self.copies.entry(held.clone()).and_modify(|data| *data += 1);
-            self.written.entry(held.1.volume.clone()).and_modify(|(count, _)| *count += 1);
+            self.written.entry(held.1.volume.to_string()).and_modify(|(count, _)| *count += 1);
         }
         if objects::is_being_deleted(&pod) {
             if self.below(10) == 0 {
@@ -291,7 +295,7 @@ impl World {
     pub(super) fn check(&mut self) {
         let named = NAMES.map(|name| self.volume(name).0);
         for held in &named {
-            let (count, before) = self.written.get_mut(&held.1.volume).expect("a volume");
+            let (count, before) = self.written.get_mut(held.1.volume.as_str()).expect("a volume");
             if std::mem::replace(before, held.clone()) != *held && self.kind != Kind::Move {
                 *count = BACKED_UP;
             }

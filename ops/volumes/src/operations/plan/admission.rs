@@ -1,24 +1,27 @@
 //! Decides whether a pending operation begins an attempt, waits or is refused. It changes nothing but the record.
 
 mod placement;
+mod sources;
 
 use std::time::Duration;
 
-use api_objects::copies::{self, FILE_SYSTEM, LOCK, Place};
+use api_objects::copies::{self, FILE_SYSTEM, LOCK};
 use api_objects::directories::{self, PROVISIONER, annotation};
+use api_objects::ids::{ClaimUid, VolumeName};
 use api_objects::provisioning;
 use api_objects::tree::str_at;
-use api_objects::volume_backups::{Completed, Status};
 use command::failure::{Code, Failure};
 use jiff::Timestamp;
 use json_tree::Value;
 use volume_data::orders::Progress;
 
 use super::nodes::{Nodes, OUT_OF_SERVICE};
-use super::{offers, pods, volumes};
+use super::{pods, volumes};
 use crate::context::{Filters, Server};
 use crate::operations::objects::{self, CLAIMS, Objects, VOLUMES};
-use crate::operations::record::{Claim, Kind, Location, Operation, Phase, Record};
+use crate::operations::record::{
+    Claim, Kind, Location, Move, Operation, Origin, Phase, Record, Recover, Request,
+};
 
 /// Attempts that copy at a time in a cluster. Backups and clones have as many of their own, so that they delay no recovery. A node runs a
 /// worker for each volume of an attempt.
@@ -27,8 +30,6 @@ const RUNNING_MAX: usize = 2;
 const STOPPING_MOVES_MAX: usize = 16;
 /// The volumes that a node receives at a time. Those of a move must all be received together.
 const MOVED_MAX: usize = 16;
-/// How long a live server may take to list its backups.
-const OFFER_WAIT: Duration = Duration::from_mins(2);
 
 /// What a decision depends on, besides the objects.
 pub(crate) struct Inputs<'a> {
@@ -75,18 +76,23 @@ pub(crate) fn next(objects: &dyn Objects, operation: &Operation, inputs: &Inputs
     let mut admission =
         Admission { objects, nodes: Nodes::of(objects, &record), inputs, record: record.clone() };
     match admission.decide() {
-        Ok(()) if record.is_dry_run || admission.record.claims.is_empty() => {
+        Ok(()) if record.is_dry_run || !admission.has_work() => {
             Some(admission.record.ended(Phase::Done, None, now))
         }
-        Ok(()) => Some(Record {
-            phase: Phase::Copying,
-            attempt: record.attempt.saturating_add(1),
-            beat: 0,
-            progress: Progress::default(),
-            message: String::new(),
-            offers: Default::default(),
-            ..admission.record
-        }),
+        Ok(()) => {
+            // Only the command `restore` knows a revision that also undoes the changes of the objects.
+            if let Some(search) = admission.record.request.search_mut() {
+                search.undo_revision.get_or_insert(operation.revision());
+            }
+            Some(Record {
+                phase: Phase::Copying,
+                attempt: record.attempt.saturating_add(1),
+                beat: 0,
+                progress: Progress::default(),
+                message: String::new(),
+                ..admission.record.without_offers()
+            })
+        }
         Err(Halt::Wait(message)) if message.is_empty() || message == record.message => None,
         Err(Halt::Wait(message)) => Some(Record { message, ..record }),
         Err(Halt::Refuse(failure)) => Some(record.ended(Phase::Failed, Some(failure), now)),
@@ -98,9 +104,9 @@ pub(crate) fn next(objects: &dyn Objects, operation: &Operation, inputs: &Inputs
 pub(crate) fn has_turn(kind: Kind, operations: &[Operation]) -> bool {
     let pool = |kind| matches!(kind, Kind::Backup | Kind::Clone).then_some(kind);
     let is_rival =
-        |other: &&Operation| other.record.phase == Phase::Copying && pool(other.record.kind) == pool(kind);
+        |other: &&Operation| other.record.phase == Phase::Copying && pool(other.record.kind()) == pool(kind);
     let has_workers =
-        |other: &&Operation| (other.record.kind, other.record.phase) == (Kind::Move, Phase::Stopping);
+        |other: &&Operation| (other.record.kind(), other.record.phase) == (Kind::Move, Phase::Stopping);
     operations.iter().filter(is_rival).count() < RUNNING_MAX
         && (kind != Kind::Move || operations.iter().filter(has_workers).count() < STOPPING_MOVES_MAX)
 }
@@ -138,7 +144,7 @@ impl Admission<'_> {
         if !self.record.pods.is_empty() {
             return Err(Halt::Wait("waiting until the pods of the last attempt are back".to_owned()));
         }
-        let (kind, is_dry_run) = (self.record.kind, self.record.is_dry_run);
+        let (kind, is_dry_run) = (self.record.kind(), self.record.is_dry_run);
         self.complete_group()?;
         if kind != Kind::Backup {
             self.inputs.own.clone_into(&mut self.record.server);
@@ -149,24 +155,29 @@ impl Admission<'_> {
         let lost =
             self.record.claims.iter().map(|claim| self.is_lost(claim)).collect::<Result<Vec<_>, _>>()?;
         self.record.claims.iter_mut().zip(lost).for_each(|(claim, is_lost)| claim.is_lost = is_lost);
-        if self.record.reads_backups() {
-            self.take_offer()?;
+        if self.record.request.search().is_some() {
+            self.choose_data()?;
         }
         if !is_dry_run {
             self.wait_for_others()?;
         }
         match kind {
             Kind::Backup => self.check_server(),
+            _ if !self.has_work() => Ok(()),
             _ => self.place(),
         }
     }
 
+    fn has_work(&self) -> bool {
+        self.record.claims.iter().any(|claim| !matches!(claim.origin, Origin::Unchanged { .. }))
+    }
+
     /// Removes repeated claims, and adds to a move the other volumes of its pods.
     fn complete_group(&mut self) -> Result<(), Failure> {
-        let Record { kind, namespace, claims, .. } = &mut self.record;
+        let Record { request, namespace, claims, .. } = &mut self.record;
         claims.sort_by(|one, other| one.name.cmp(&other.name));
         claims.dedup_by(|one, other| one.name == other.name);
-        if *kind != Kind::Move {
+        if request.kind() != Kind::Move {
             return Ok(());
         }
         let is_movable = &mut |name: &str| {
@@ -175,7 +186,7 @@ impl Admission<'_> {
                 && volumes::bound(self.objects, namespace, name).is_some()
         };
         let named = claims.iter().map(|claim| claim.name.clone()).collect();
-        let all = pods::linked(&pods::unfinished(self.objects, namespace), named, is_movable);
+        let all = restore_plan::linked(&pods::claims_of_each(self.objects, namespace), named, is_movable);
         *claims = all.into_iter().map(|name| Claim { name, ..Claim::default() }).collect();
         if claims.len() > MOVED_MAX {
             return Err(conflict(format!("cannot move {} volumes at once", claims.len()))
@@ -187,11 +198,10 @@ impl Admission<'_> {
 
     /// The claim with what it has now. `None` if nothing is left to do for it.
     fn resolve(&self, asked: &Claim) -> Result<Option<Claim>, Halt> {
-        let Record { kind, namespace, is_dry_run, .. } = &self.record;
-        let (label, source) = (format!("{namespace}/{}", asked.name), asked.source.clone());
-        let kept = asked.kept.clone().filter(|_| *kind == Kind::Restore && !self.record.reads_backups());
-        let time = kept.as_ref().map(|kept| kept.changed);
-        let mut claim = Claim { name: asked.name.clone(), source, kept, time, ..Claim::default() };
+        let (Record { request, namespace, is_dry_run, .. }, kind) = (&self.record, &self.record.kind());
+        let label = format!("{namespace}/{}", asked.name);
+        let Claim { name, source, then, .. } = asked.clone();
+        let mut claim = Claim { name, source, then, ..Claim::default() };
         let Some(object) = self.objects.get(CLAIMS, namespace, &claim.name) else {
             let missing = Failure::new(Code::NotFound, format!("no such claim: {label}"))
                 .fix("see `kontiki volume list`");
@@ -201,12 +211,12 @@ impl Admission<'_> {
         if *kind != Kind::Backup {
             check_lasting(&object, &label)?;
         }
-        objects::uid(&object).clone_into(&mut claim.uid);
+        claim.uid = ClaimUid::new(objects::uid(&object));
         claim.volume = match str_at(&object, "spec.volumeName") {
-            "" => provisioning::volume_name(&object),
+            "" => VolumeName::new(provisioning::volume_name(&object)),
             // A tenant may have written that name, and a volume gets the backups of its name.
             _ if *kind == Kind::Clone => return Ok(None),
-            name => name.to_owned(),
+            name => VolumeName::new(name),
         };
         match (self.objects.get(VOLUMES, "", &claim.volume), kind) {
             (Some(_), Kind::Clone) => return Ok(None),
@@ -217,17 +227,17 @@ impl Admission<'_> {
         let is_on =
             |node: &String| claim.from.as_ref().is_some_and(|from| [&from.node, &from.host].contains(&node));
         let is_copy = claim.from.as_ref().is_some_and(|from| from.copy.is_some());
-        let is_done = match kind {
-            Kind::Move => is_copy && self.record.to.as_ref().is_some_and(is_on),
-            Kind::Recover => !self.record.lost.as_ref().is_none_or(is_on),
-            _ => false,
+        let is_done = match request {
+            Request::Move(Move { to }) => is_copy && to.as_ref().is_some_and(is_on),
+            Request::Recover(Recover { lost, .. }) => !is_on(lost),
+            Request::Restore(_) | Request::Clone | Request::Backup(_) => false,
         };
         Ok((!is_done).then_some(claim))
     }
 
     fn resolve_present(&self, claim: &mut Claim, volume: &Value, label: &str) -> Result<(), Halt> {
         claim.from = Some(self.nodes.location(volume).ok_or_else(|| not_built_in(label))?);
-        if directories::claim_uid(volume) != claim.uid || objects::is_being_deleted(volume) {
+        if directories::claim_uid(volume) != claim.uid.as_str() || objects::is_being_deleted(volume) {
             return Err(conflict(format!(
                 "the volume {} no longer belongs to the claim {label}",
                 claim.volume
@@ -249,7 +259,7 @@ impl Admission<'_> {
         {
             return Err(not_built_in(label).into());
         }
-        let is_its_own = claim.volume == claim.source || claim.volume == provisioning::volume_name(object);
+        let is_its_own = claim.volume == claim.source || *claim.volume == provisioning::volume_name(object);
         if !claim.source.is_empty() && !is_its_own {
             return Err(conflict(format!(
                 "the claim {label} names the volume {}, which does not exist",
@@ -263,101 +273,23 @@ impl Admission<'_> {
         }
         claim.bytes = volumes::requested(object);
         claim.file_system = class["parameters"][FILE_SYSTEM.0].as_str().map(str::to_owned);
-        if self.record.kind == Kind::Clone {
+        if self.record.kind() == Kind::Clone {
             let original = original(self.objects, object)?;
-            objects::name(&original).clone_into(&mut claim.source);
-            claim.original = self.nodes.location(&original);
+            claim.source = VolumeName::new(objects::name(&original));
+            let original = self.nodes.location(&original).expect("a bound built-in volume names a copy");
+            claim.origin = Origin::Clone { original };
         }
         Ok(())
     }
 
-    /// Gives each claim its backup, and the attempt the server that has them.
-    fn take_offer(&mut self) -> Result<(), Halt> {
-        let Inputs { servers, own, unchanged, .. } = self.inputs;
-        let silent =
-            Vec::from_iter(servers.iter().filter(|server| !self.record.offers.contains_key(&server.id)));
-        let is_awaited = silent.iter().any(|server| server.is_live) && *unchanged < OFFER_WAIT;
-        let is_live = |id: &str| id == *own || servers.iter().any(|server| server.id == id && server.is_live);
-        let usable = self.record.offers.iter().filter(|(id, _)| is_live(id));
-        let best = usable.max_by_key(|(id, offer)| (offers::rank(offer), id.as_str() == *own));
-        let Some((server, offer)) =
-            best.filter(|_| !is_awaited).map(|(id, offer)| (id.clone(), offer.clone()))
-        else {
-            return Err(Halt::Wait(String::new()));
-        };
-        if let Some(failure) = offer.failure {
-            return Err(self.refuse_or_wait(failure));
-        }
-        let has_listed =
-            |id: &str| is_live(id) && self.record.offers.get(id).is_some_and(|offer| offer.failure.is_none());
-        let unknown = Vec::from_iter(
-            servers.iter().filter(|server| !has_listed(&server.id)).map(|server| &*server.name),
-        );
-        if !unknown.is_empty() && offer.destination.is_absolute() {
-            self.warn(format!(
-                "the backups on the disks of these servers could not be read: {}",
-                unknown.join(", ")
-            ));
-        }
-        for mut claim in std::mem::take(&mut self.record.claims) {
-            let Some((snapshot, time)) = offer.snapshots.get(&claim.name) else {
-                self.record.skipped.push(claim.name);
-                continue;
-            };
-            (claim.snapshot, claim.time) = (snapshot.clone(), Some(*time));
-            claim.source = offers::source(self.objects, &self.record, &claim);
-            self.compare_with_source(&mut claim, *time)?;
-            self.record.claims.push(claim);
-        }
-        if let Some(name) = self.record.skipped.first().filter(|_| self.record.is_automatic) {
-            return Err(
-                Failure::new(Code::NotFound, format!("no backup of the claim {name} was found")).into()
-            );
-        }
-        if !self.record.claims.iter().all(|claim| claim.time == self.record.claims[0].time) {
-            self.warn("these volumes share a pod, but their backups do not show one instant".to_owned());
-        }
-        (self.record.server, self.record.destination) = (server, Some(offer.destination));
-        Ok(())
-    }
-
-    fn compare_with_source(&mut self, claim: &mut Claim, time: Timestamp) -> Result<(), Failure> {
-        let Some(source) = self.objects.get(VOLUMES, "", &claim.source) else { return Ok(()) };
-        // An old directory may hold more than its size. Only a move, which can refuse, gives it a limit.
-        if Place::of(&source).is_some_and(|place| place.copy.is_none()) {
-            claim.file_system = Some("directory".to_owned());
-        }
-        let Some(Completed { time: last, server, is_on_same_host, .. }) = Status::of(&source).last else {
-            return Ok(());
-        };
-        let (name, at) =
-            (&claim.name, self.record.at.into_iter().chain(self.record.named.map(|named| named.end)).min());
-        if last > time && self.record.is_automatic {
-            let node = self.record.lost.as_deref().unwrap_or_default();
-            let place = if is_on_same_host { "it is on the host" } else { "it was written by the server" };
-            // The event of the claim shows no fix.
-            return Err(Failure::new(Code::Unavailable, format!("the newest backup of {name}, of {last:.0}, was not found"))
-                .why(format!(
-                    "{place} {server}; to accept the data of {time:.0}, run `kontiki volume recover --from-node {node}`"
-                )));
-        }
-        if last > time && at.is_none_or(|at| last <= at) {
-            self.warn(format!(
-                "{name} has a newer backup of {last:.0}, which was not found or lacks other volumes of its pods"
-            ));
-        } else if last < time && at.is_none() {
-            self.warn(format!(
-                "the backup of {name} is newer than the last one that its volume records, of {last:.0}; check that no other cluster writes to the destination"
-            ));
-        }
-        Ok(())
-    }
-
-    /// One operation at a time has a volume, also as the source of a clone.
+    /// One operation at a time has a volume, also as the source of a clone or of a kept copy.
     fn wait_for_others(&self) -> Result<(), Halt> {
-        let used = |record: &Record| -> Vec<String> {
+        let used = |record: &Record| -> Vec<VolumeName> {
             let own = record.claims.iter().map(|claim| claim.volume.clone());
-            let originals = record.claims.iter().filter(|claim| claim.original.is_some());
+            let originals = record
+                .claims
+                .iter()
+                .filter(|claim| matches!(claim.origin, Origin::Clone { .. } | Origin::Kept { .. }));
             own.chain(originals.map(|claim| claim.source.clone())).collect()
         };
         let own = used(&self.record);
@@ -369,18 +301,19 @@ impl Admission<'_> {
         };
         match self.inputs.operations.iter().find(has_one) {
             Some(other) => Err(Halt::Wait(format!("waiting for the operation {}", other.id))),
-            None if own.is_empty() || has_turn(self.record.kind, self.inputs.operations) => Ok(()),
+            None if !self.has_work() || has_turn(self.record.kind(), self.inputs.operations) => Ok(()),
             None => Err(Halt::Wait(String::new())),
         }
     }
 
     /// Whether the operation goes on without the node that has the data.
     fn is_lost(&self, claim: &Claim) -> Result<bool, Halt> {
-        let Some(Location { node: name, .. }) = claim.from.as_ref().or(claim.original.as_ref()) else {
+        let original = if let Origin::Clone { original } = &claim.origin { Some(original) } else { None };
+        let Some(Location { node: name, .. }) = claim.from.as_ref().or(original) else {
             return Ok(false);
         };
         let (node, record) = (self.nodes.named(name), &self.record);
-        match (node.as_ref().filter(|node| node.is_ready), record.kind, record.cluster) {
+        match (node.as_ref().filter(|node| node.is_ready), record.kind(), record.request.cluster()) {
             (Some(_), Kind::Recover, _) => Err(conflict(format!("the node {name} is Ready"))
                 .why("a recovery would lose what was written since the last backup")
                 .fix(format!("use `kontiki volume move --from-node {name}`; if its data is gone, `kontiki restore --volumes`"))
@@ -424,7 +357,11 @@ impl Admission<'_> {
 
     /// A restored cluster waits instead: its nodes may still be joining, and its server may lack the credentials of a bucket.
     fn refuse_or_wait(&self, failure: Failure) -> Halt {
-        if self.record.cluster.is_some() { Halt::Wait(failure.summary()) } else { Halt::Refuse(failure) }
+        if self.record.request.cluster().is_some() {
+            Halt::Wait(failure.summary())
+        } else {
+            Halt::Refuse(failure)
+        }
     }
 
     fn warn(&mut self, warning: String) {

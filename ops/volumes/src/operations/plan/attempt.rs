@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api_objects::copies::{self, LOCK};
 use api_objects::directories::{self, USED, annotation};
-use api_objects::kept;
+use api_objects::kept::{self, FormerCopy};
 use api_objects::provisioning::{self, SELECTED_NODE};
 use api_objects::tree::{int_at, set, str_at};
 use command::failure::{Code, Failure};
@@ -17,7 +17,9 @@ use super::nodes::Nodes;
 use super::pods::{self, Deletion, Stop};
 use super::volumes;
 use crate::operations::objects::{self, CLAIMS, Objects, VOLUMES, Write, annotate};
-use crate::operations::record::{Claim, Disposal, Kind, Leftover, Location, Operation, Phase, Record};
+use crate::operations::record::{
+    Claim, Disposal, Kind, Leftover, Location, Operation, Origin, Phase, Record, Request,
+};
 
 /// The attempts of one operation.
 const ATTEMPTS_MAX: u32 = 3;
@@ -114,7 +116,7 @@ pub(crate) fn next(objects: &dyn Objects, operation: &Operation, inputs: &Inputs
 fn advance(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) -> Result<Step, Abort> {
     let record = &operation.record;
     check_orders(operation, inputs)?;
-    if record.kind == Kind::Backup {
+    if record.kind() == Kind::Backup {
         return Ok(match &inputs.orders.stage {
             Stage::Complete(outcome) => {
                 Step::End(vec![operation.write(backed_up(record, outcome, inputs.now), inputs.now)])
@@ -134,7 +136,7 @@ fn advance(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) ->
         };
     };
     // A pod that came later cannot have the volume. On the right node it just waits for the switch.
-    let mut bound = if record.kind == Kind::Clone { Vec::new() } else { pods::of(objects, record) };
+    let mut bound = if record.kind() == Kind::Clone { Vec::new() } else { pods::of(objects, record) };
     bound.retain(|pod| {
         !str_at(pod, "spec.nodeName").is_empty()
             && (users.uids.contains(objects::uid(pod)) || pods::is_misplaced(pod, record))
@@ -163,7 +165,7 @@ fn check_orders(operation: &Operation, inputs: &Inputs<'_>) -> Result<(), Abort>
             Failure::new(Code::Conflict, "the disk of the servers is full").fix("see `kontiki status`"),
         ));
     }
-    let Record { kind, namespace, claims, .. } = &operation.record;
+    let (Record { namespace, claims, .. }, kind) = (&operation.record, &operation.record.kind());
     let has_failed = matches!(inputs.orders.stage, Stage::Failed(_));
     let mut advice = None;
     for (claim, Progress { total, .. }) in claims.iter().zip(&inputs.orders.progress) {
@@ -182,7 +184,7 @@ fn check_orders(operation: &Operation, inputs: &Inputs<'_>) -> Result<(), Abort>
         }
     }
     match (&inputs.orders.stage, advice) {
-        (Stage::Failed(failure), _) if operation.record.cluster.is_some() => {
+        (Stage::Failed(failure), _) if operation.record.request.cluster().is_some() => {
             Err(Abort::Retry(failure.clone()))
         }
         (Stage::Failed(failure), Some(advice)) => Err(Abort::Fail(failure.clone().or_fix(advice))),
@@ -194,7 +196,8 @@ fn check_orders(operation: &Operation, inputs: &Inputs<'_>) -> Result<(), Abort>
 /// Reads the objects of a claim, which must be as the attempt has found them.
 fn current<'a>(objects: &dyn Objects, operation: &Operation, claim: &'a Claim) -> Result<Current<'a>, Abort> {
     let (record, name) = (&operation.record, &claim.name);
-    let is_same = |object: &Value| objects::uid(object) == claim.uid && !objects::is_being_deleted(object);
+    let is_same =
+        |object: &Value| objects::uid(object) == claim.uid.as_str() && !objects::is_being_deleted(object);
     let object = objects.get(CLAIMS, &record.namespace, name).filter(is_same);
     let object = object
         .ok_or_else(|| Abort::Fail(Failure::new(Code::Conflict, format!("the claim {name} was deleted"))))?;
@@ -203,13 +206,13 @@ fn current<'a>(objects: &dyn Objects, operation: &Operation, claim: &'a Claim) -
     let is_unchanged = match (&volume, &claim.from) {
         (Some(volume), Some(from)) => {
             volumes::names(volume, from)
-                && directories::claim_uid(volume) == claim.uid
+                && directories::claim_uid(volume) == claim.uid.as_str()
                 && copies::bytes(volume) == claim.bytes
                 && annotation(volume, LOCK) == lock
         }
         (None, None) => {
             volumes::requested(&object) == claim.bytes
-                && ["", &claim.volume].contains(&str_at(&object, "spec.volumeName"))
+                && ["", claim.volume.as_str()].contains(&str_at(&object, "spec.volumeName"))
         }
         _ => false,
     };
@@ -242,7 +245,7 @@ fn with_progress(record: &Record, inputs: &Inputs<'_>) -> Record {
 fn backed_up(record: &Record, outcome: &Outcome, now: Timestamp) -> Record {
     let mut record = record.clone();
     for (claim, snapshot) in record.claims.iter_mut().zip(&outcome.snapshots) {
-        (claim.snapshot, claim.time) = (snapshot.id.clone(), Some(snapshot.time));
+        claim.origin = Origin::Backup { snapshot: snapshot.id.clone(), time: snapshot.time };
     }
     let bytes = outcome.snapshots.iter().map(|snapshot| snapshot.bytes).fold(0, u64::saturating_add);
     record.warnings.extend(outcome.warnings.iter().cloned());
@@ -258,7 +261,7 @@ fn lock(
     let record = &operation.record;
     check_targets(objects, record)?;
     // Pods may have come since the admission.
-    let pods = if record.kind == Kind::Clone { Vec::new() } else { pods::of(objects, record) };
+    let pods = if record.kind() == Kind::Clone { Vec::new() } else { pods::of(objects, record) };
     pods::check(&pods).map_err(Abort::Fail)?;
     let is_leaving =
         |claim: &&Claim| claim.from.as_ref().map(|from| &from.node) != claim.to.as_ref().map(|to| &to.node);
@@ -284,9 +287,11 @@ fn lock(
 }
 
 fn check_targets(objects: &dyn Objects, record: &Record) -> Result<(), Abort> {
-    for claim in record.claims.iter().filter(|claim| claim.kept.is_some()) {
-        Nodes::of(objects, record).kept_location(claim).map_err(Abort::Fail)?;
-    }
+    record
+        .claims
+        .iter()
+        .try_for_each(|claim| Nodes::of(objects, record).check_kept(claim))
+        .map_err(Abort::Fail)?;
     let mut targets = record.claims.iter().flat_map(|claim| &claim.to);
     match targets.find(|to| !Nodes::of(objects, record).is_ready(&to.node)) {
         Some(to) => {
@@ -306,15 +311,8 @@ fn switch(
     let (mut record, mut writes) = (with_progress(&operation.record, inputs), Vec::new());
     for Current { claim, mut object, volume } in all {
         let Some(to) = &claim.to else { continue };
-        assert_ne!(claim.from.as_ref(), Some(to), "the old copy is retired after the switch");
         let mut volume = volume.unwrap_or_else(|| new_volume(objects, claim, &object));
-        claim.place(to).assign(&mut volume, &to.host);
-        annotate(&mut volume, LOCK, None);
-        annotate(&mut volume, USED, Some("yes"));
-        directories::record_owner(&mut volume, &claim.uid);
-        if let Some(revision) = record.undo_revision.filter(|_| claim.reachable().is_some()) {
-            kept::record_undo(&mut volume, revision);
-        }
+        name_new_copy(&mut volume, (claim, to), operation, inputs.now);
         writes.push(Write::put(VOLUMES, volume));
         if annotation(&object, SELECTED_NODE) == Some(&to.node) {
             writes.push(Write::unchanged(CLAIMS, &object));
@@ -326,12 +324,35 @@ fn switch(
     }
     record.warnings.extend(outcome.warnings.iter().cloned());
     record.progress.bytes = record.progress.bytes.max(record.progress.total);
-    let record = match record.kind {
+    let record = match record.kind() {
         Kind::Clone => record.ended(Phase::Done, None, inputs.now),
         _ => Record { phase: Phase::Starting, ..record },
     };
     writes.push(operation.write(record, inputs.now));
     Ok(writes)
+}
+
+/// The old copy is recorded and retired, not removed: it has the writes since the last backup, and the undo needs them.
+fn name_new_copy(
+    volume: &mut Value,
+    (claim, to): (&Claim, &Location),
+    operation: &Operation,
+    now: Timestamp,
+) {
+    assert_eq!(objects::name(volume), claim.volume.as_str());
+    assert_eq!(directories::claim_uid(volume), claim.uid.as_str(), "a claim gets only its own data");
+    if let Some(from) = &claim.from {
+        assert_ne!(from.copy, to.copy, "the old copy is retired after the switch");
+        assert!(volumes::names(volume, from), "the copy that is retired is the one that was released");
+        assert_eq!(annotation(volume, LOCK), Some(&*operation.id), "no pod may have the old copy");
+        assert_eq!(copies::bytes(volume), claim.bytes, "the new copy has the size that quotas count");
+        let (rewound_to, undo_revision) = (claim.origin.time(), operation.record.undo_revision());
+        kept::record_former(volume, FormerCopy { at: from.at(), until: now, rewound_to, undo_revision });
+    }
+    claim.place(to).assign(volume, &to.host);
+    annotate(volume, LOCK, None);
+    annotate(volume, USED, Some("yes"));
+    directories::record_owner(volume, &claim.uid);
 }
 
 /// A volume as the API server would store it after its creation.
@@ -353,31 +374,34 @@ pub(crate) fn roll_back(
     now: Timestamp,
 ) -> Vec<Write> {
     let (mut record, mut writes) = (operation.record.clone(), Vec::new());
-    // The schedule may have backed up the unwanted data during this attempt, and the next one must not choose that.
-    let chosen = record.claims.iter().filter_map(|claim| claim.time).max();
-    let at = record.at.or(chosen.filter(|_| record.kind == Kind::Restore));
+    let chosen = record.claims.iter().filter_map(|claim| claim.origin.time()).max();
     for claim in &mut record.claims {
-        let volume = objects.get(VOLUMES, "", &claim.volume);
+        let (volume, is_filled) = (objects.get(VOLUMES, "", &claim.volume), claim.target().is_some());
         let unnamed =
             claim.to.take().filter(|to| !volume.as_ref().is_some_and(|volume| volumes::names(volume, to)));
-        record.leftovers.extend(
-            unnamed.filter(|_| claim.kept.is_none()).map(|to| leftover(claim, &to, Disposal::Discard)),
-        );
+        record
+            .leftovers
+            .extend(unnamed.filter(|_| is_filled).map(|to| leftover(claim, &to, Disposal::Discard)));
         if let Some(mut volume) = volume.filter(|volume| annotation(volume, LOCK) == Some(&operation.id)) {
             annotate(&mut volume, LOCK, None);
             writes.push(Write::put(VOLUMES, volume));
         }
-        (claim.snapshot, claim.time) = (String::new(), None);
+        claim.origin = Origin::default();
     }
     let record = match abort {
         _ if operation.is_cancelled() => record.ended(Phase::Cancelled, None, now),
         Abort::Cancel => record.ended(Phase::Cancelled, None, now),
-        Abort::Retry(failure) if record.attempt < ATTEMPTS_MAX => Record {
-            phase: Phase::Pending,
-            at,
-            message: format!("beginning again: {}", failure.summary()),
-            ..record
-        },
+        Abort::Retry(failure) if record.attempt < ATTEMPTS_MAX => {
+            // The schedule may have backed up the unwanted data during this attempt, and the next one must not choose that.
+            if let Request::Restore(restore) = &mut record.request {
+                restore.moment.at = restore.moment.at.or(chosen);
+            }
+            Record {
+                phase: Phase::Pending,
+                message: format!("beginning again: {}", failure.summary()),
+                ..record
+            }
+        }
         Abort::Fail(failure) | Abort::Retry(failure) => record.ended(Phase::Failed, Some(failure), now),
     };
     writes.push(operation.write(record, now));

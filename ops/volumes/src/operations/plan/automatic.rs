@@ -13,7 +13,7 @@ use super::admission::{self, Halt};
 use super::nodes::{Nodes, is_out_of_service};
 use super::{pods, volumes};
 use crate::operations::objects::{self, CONFIG_MAPS, Objects, Write};
-use crate::operations::record::{Kind, Operation, Phase, Record};
+use crate::operations::record::{Kind, Operation, Phase, Record, Recover, Request};
 
 /// The unfinished clones of a cluster. A namespace has one.
 const CLONES_MAX: usize = 8;
@@ -64,7 +64,7 @@ pub(crate) fn clone(
     if !is_enabled {
         return Step::Warn(admission::disabled().summary());
     }
-    let clones = || operations.iter().map(|one| &one.record).filter(|record| record.kind == Kind::Clone);
+    let clones = || operations.iter().map(|one| &one.record).filter(|record| record.kind() == Kind::Clone);
     let near = || clones().filter(|record| record.namespace == namespace);
     let is_unfinished = |record: &&Record| !record.phase.is_finished();
     if near().any(|record| is_unfinished(&record))
@@ -73,7 +73,7 @@ pub(crate) fn clone(
     {
         return Step::Note("waiting for other clones".to_owned());
     }
-    request(Record::new(Kind::Clone, namespace, [objects::name(claim).to_owned()]), &id)
+    request(Record::new(Request::Clone, namespace, [objects::name(claim).to_owned()]), &id)
 }
 
 /// The steps for the claims of a node, with the namespace and name of the claim that an event is about.
@@ -134,10 +134,10 @@ fn recover_group(
     match operations.iter().find(|one| one.id == id) {
         Some(own) => report(own),
         None if operations.iter().any(is_busy) => Step::Nothing,
-        None => request(
-            Record { lost: Some(node.to_owned()), ..Record::new(Kind::Recover, namespace, group.to_vec()) },
-            &id,
-        ),
+        None => {
+            let recover = Request::Recover(Recover { lost: node.to_owned(), ..Recover::default() });
+            request(Record::new(recover, namespace, group.to_vec()), &id)
+        }
     }
 }
 

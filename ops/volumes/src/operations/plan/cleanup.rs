@@ -48,7 +48,7 @@ pub(crate) fn next(
         // The successor of a pod with a `nodeName` would be misplaced again.
         misplaced.retain(|pod| pods::is_misplaced(pod, record) && !pods::is_pinned(pod));
         // An undo finds the old copy only after its retirement.
-        let is_retiring = record.undo_revision.is_some() && !due(objects, record).is_empty();
+        let is_retiring = record.undo_revision().is_some() && !due(objects, record).is_empty();
         let wait = if record.pods.is_empty() && !is_retiring { SETTLE } else { START_WAIT };
         match pods::stop(&misplaced, record) {
             Ok(Stop::Save(saved)) => return commit(*saved),
@@ -97,7 +97,7 @@ pub(crate) fn release(objects: &dyn Objects, volume: &str) -> Option<Vec<Write>>
 
 fn keep(record: &Record) -> SignedDuration {
     let is_repeated = record.is_automatic && record.phase == Phase::Failed;
-    if record.is_dry_run || is_repeated || matches!(record.kind, Kind::Backup | Kind::Clone) {
+    if record.is_dry_run || is_repeated || matches!(record.kind(), Kind::Backup | Kind::Clone) {
         KEEP_BRIEFLY
     } else {
         KEEP

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use api_objects::copies::{self, Place, Space};
 use api_objects::directories::{self, PROVISIONER};
+use api_objects::ids::CopyId;
 use api_objects::kept;
 use api_objects::node_affinity::{NodeAffinity, NodeIdentity};
 use api_objects::provisioning::hostname;
@@ -14,7 +15,7 @@ use json_tree::Value;
 use super::pods;
 use super::volumes::size;
 use crate::operations::objects::{self, NODES, Objects, VOLUMES};
-use crate::operations::record::{Claim, ClusterRestore, Location, Record};
+use crate::operations::record::{Claim, ClusterRestore, Location, Origin, Record};
 
 /// The taint with which an administrator says that a host is off.
 pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -49,7 +50,7 @@ pub(super) struct Taken(BTreeMap<String, u64>);
 
 impl<'a> Nodes<'a> {
     pub(crate) fn of(objects: &'a dyn Objects, record: &Record) -> Self {
-        Self { objects, cluster: record.cluster }
+        Self { objects, cluster: record.request.cluster() }
     }
 
     pub(crate) fn all(self) -> Vec<Node> {
@@ -91,21 +92,22 @@ impl<'a> Nodes<'a> {
         Some(Location { node, host: host.to_owned(), copy })
     }
 
-    /// The kept copy that a claim asks for, if the node of its volume still has it unchanged.
-    pub(super) fn kept_location(self, claim: &Claim) -> Result<Location, Failure> {
-        let find = || {
-            let (from, wanted) = (claim.reachable()?, claim.kept.as_ref()?);
-            let to = Location { copy: wanted.copy.clone(), ..from.clone() };
-            let changed = kept::last_change(&self.named(&to.node)?.object, &claim.place(&to))?;
-            (claim.volume == claim.source && to != *from && changed == wanted.changed).then_some(to)
+    /// Refuses to return to a kept copy that its node has removed or changed since the admission.
+    pub(super) fn check_kept(self, claim: &Claim) -> Result<(), Failure> {
+        let Origin::Kept { kept, changed, .. } = &claim.origin else { return Ok(()) };
+        let place = claim.place(kept);
+        let has_it = |node: Node| match changed {
+            Some(_) => kept::last_change(&node.object, &place) == *changed,
+            None => kept::is_stray(&node.object, &place),
         };
-        find().ok_or_else(|| {
-            Failure::new(
-                Code::Conflict,
-                format!("the node of {} no longer keeps the data of that moment", claim.name),
-            )
-            .fix("repeat the command to restore a backup")
-        })
+        if !claim.returns_to_kept() || self.named(&kept.node).is_some_and(has_it) {
+            return Ok(());
+        }
+        Err(Failure::new(
+            Code::Conflict,
+            format!("the node of {} no longer keeps the data of that moment", claim.name),
+        )
+        .fix("repeat the command to restore a backup"))
     }
 
     /// The node that fits and has the most room. The error says why the nodes do not fit.
@@ -165,7 +167,7 @@ impl Node {
     }
 
     pub(super) fn location(&self, copy: &str) -> Location {
-        Location { node: self.name().to_owned(), host: self.host().to_owned(), copy: Some(copy.to_owned()) }
+        Location { node: self.name().to_owned(), host: self.host().to_owned(), copy: Some(CopyId::new(copy)) }
     }
 
     /// Why the node cannot take the copies and their pods.

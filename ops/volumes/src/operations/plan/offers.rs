@@ -1,40 +1,66 @@
-//! Chooses the backups to restore. A directory exists on each server, so each one offers what it has, and the best offer wins.
+//! Describes the volumes of a restore or a recovery to the crate `restore-plan`, which chooses their data.
+//!
+//! A directory exists on each server, so each server offers its best backups. The leader takes the best offer, and compares it
+//! with the copies on the nodes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use api_objects::copies::Place;
+use api_objects::ids::{SnapshotId, VolumeName};
+use api_objects::kept::Lineage;
 use api_objects::tree::str_at;
 use api_objects::volume_backups::Status;
 use jiff::Timestamp;
-use volume_data::orders::Snapshot;
+use restore_plan::{
+    Backup, BackupKind, Command, Data, Held, Inventory, Moment, Present, Scope, VolumeStates,
+};
 
-use crate::backups::tag;
-use crate::operations::objects::{CLAIMS, Objects, VOLUMES};
-use crate::operations::record::{Claim, Offer, Record};
+use super::nodes::Nodes;
+use super::volumes;
+use crate::operations::objects::{self, CLAIMS, Objects, VOLUMES};
+use crate::operations::record::{Claim, Kind, Location, Offer, Record};
 
-/// The backups that one destination has for a claim.
-#[derive(Clone)]
-pub(crate) struct Backups {
-    pub(crate) claim: String,
-    pub(crate) volume: String,
-    /// The copy that the volume names now.
-    pub(crate) copy: Option<String>,
-    pub(crate) snapshots: Vec<Snapshot>,
-}
-
-/// The name of the volume whose backups a claim gets. It is empty if the claim has never had one.
-pub(crate) fn source(objects: &dyn Objects, record: &Record, claim: &Claim) -> String {
+/// The name of the volume whose data a claim gets. It is empty if the claim has never had one.
+pub(crate) fn source(objects: &dyn Objects, record: &Record, claim: &Claim) -> VolumeName {
     if !claim.source.is_empty() {
         return claim.source.clone();
     }
-    str_at(&objects.get(CLAIMS, &record.namespace, &claim.name).unwrap_or_default(), "spec.volumeName")
-        .to_owned()
+    let object = objects.get(CLAIMS, &record.namespace, &claim.name).unwrap_or_default();
+    VolumeName::new(str_at(&object, "spec.volumeName"))
 }
 
-/// The copy that a volume names now.
-pub(crate) fn copy(objects: &dyn Objects, volume: &str) -> Option<String> {
-    Place::of(&objects.get(VOLUMES, "", volume)?)?.copy
+/// What the store says about the volumes of the claims, in their order. Their backups are not listed.
+pub(crate) fn states(objects: &dyn Objects, record: &Record) -> Vec<VolumeStates> {
+    let node_of = |host: &str| Some(Nodes::of(objects, record).of_host(host)?.object);
+    let of_claim = |claim: &Claim| {
+        let name = source(objects, record, claim);
+        let lineage = objects.get(VOLUMES, "", &name).as_ref().and_then(Lineage::of);
+        let then = if record.kind() == Kind::Recover { lineage.clone() } else { claim.then.clone() };
+        let present = lineage.map_or(Present::Other, Present::Same);
+        let states =
+            VolumeStates { claim: claim.name.clone(), name, then, present, held: Vec::new(), backups: None };
+        let mut states = states.with_kept_copies(&node_of);
+        // The directory of a volume of the type hostPath cannot be copied after its retirement.
+        let is_own = has_source(objects, record, claim);
+        states.held.retain(|held| is_own || held.at.copy.is_some());
+        states
+    };
+    record.claims.iter().map(of_claim).collect()
+}
+
+/// The copies in use whose nodes must say when they were last changed, each with the name of its claim and volume.
+pub(crate) fn in_use(objects: &dyn Objects, record: &Record) -> Vec<(String, VolumeName, Location)> {
+    let candidate = |(states, claim): (VolumeStates, &Claim)| {
+        states
+            .candidate_in_use()
+            .filter(|_| record.kind() == Kind::Restore && has_source(objects, record, claim))?;
+        let location = Nodes::of(objects, record).location(&objects.get(VOLUMES, "", &states.name)?)?;
+        Some((states.claim, states.name, location))
+    };
+    // The data in use is kept only if that of all volumes is unchanged.
+    let all: Option<Vec<_>> =
+        states(objects, record).into_iter().zip(&record.claims).map(candidate).collect();
+    all.unwrap_or_default()
 }
 
 /// Where backups may be: as the request says, or else at the schedule's destination and at that of the last backups.
@@ -43,8 +69,8 @@ pub(crate) fn destinations(
     record: &Record,
     scheduled: Option<PathBuf>,
 ) -> Vec<PathBuf> {
-    if let Some(named) = &record.destination {
-        return vec![named.clone()];
+    if let Some(named) = record.request.destination().cloned() {
+        return vec![named];
     }
     let last = |claim| Status::of(&objects.get(VOLUMES, "", &source(objects, record, claim))?).last;
     let mut all = Vec::from_iter(scheduled);
@@ -56,29 +82,18 @@ pub(crate) fn destinations(
     all
 }
 
-/// The newest backup of each claim. A backup that was made together with another of these volumes counts only if that one has its
-/// part too, so the volumes of a pod get one instant. An old common instant is not preferred to backups that were made alone,
-/// which would lose all that was written since.
-///
-/// Without a time, the backups of the present copy come first. A cluster that was restored for a trial has other copies, and may
-/// write to the same repositories.
-pub(crate) fn pick(all: &[Backups], at: Option<Timestamp>) -> BTreeMap<String, (String, Timestamp)> {
-    let is_whole = |snapshot: &Snapshot| {
-        let is_partner = |other: &&Backups| {
-            snapshot.tags.iter().any(|tag| tag.strip_prefix("with=") == Some(&other.volume))
-        };
-        all.iter()
-            .filter(is_partner)
-            .all(|other| other.snapshots.iter().any(|part| part.time == snapshot.time))
+/// The best of the listed backups for each claim.
+pub(crate) fn pick(
+    record: &Record,
+    mut listed: Vec<VolumeStates>,
+) -> BTreeMap<String, (SnapshotId, Timestamp)> {
+    listed.iter_mut().for_each(|states| states.held.clear());
+    let moment = Moment { revision: None, ..record.request.moment() };
+    let backup = |(claim, data)| match data {
+        Data::Backup { snapshot, time } => Some((claim, (snapshot, time))),
+        _ => None,
     };
-    let best = |own: &Backups| {
-        let early = own.snapshots.iter().filter(|snapshot| at.is_none_or(|at| snapshot.time <= at));
-        let is_present = |snapshot: &Snapshot| at.is_none() && tag(snapshot, "copy") == own.copy.as_deref();
-        let snapshot =
-            early.max_by_key(|snapshot| (is_whole(snapshot), is_present(snapshot), snapshot.time))?;
-        Some((own.claim.clone(), (snapshot.id.clone(), snapshot.time)))
-    };
-    all.iter().filter_map(best).collect()
+    plan(record, moment, listed).into_iter().filter_map(backup).collect()
 }
 
 /// An offer is better if it covers more claims, and then if its data is newer. Of two empty ones, that with a failure counts,
@@ -86,4 +101,39 @@ pub(crate) fn pick(all: &[Backups], at: Option<Timestamp>) -> BTreeMap<String, (
 pub(crate) fn rank(offer: &Offer) -> impl Ord + use<> {
     let times = || offer.snapshots.values().map(|(_, time)| *time);
     (offer.snapshots.len(), times().min(), times().max(), offer.failure.is_some())
+}
+
+/// The data for each claim, in their order. Without an offer, it may be undecided.
+pub(crate) fn choose(objects: &dyn Objects, record: &Record, offer: Option<&Offer>) -> Vec<Data> {
+    let mut all = states(objects, record);
+    for states in &mut all {
+        let Some(Offer { snapshots, changed, .. }) = offer else { break };
+        let offered = snapshots.get(&states.claim).cloned();
+        let kind = BackupKind::Scheduled;
+        let backup = |(id, time)| Backup { id, time, kind, copy: None, partners: Vec::new() };
+        states.backups = Some(Vec::from_iter(offered.map(backup)));
+        let in_use = states.candidate_in_use().cloned().zip(changed.get(&states.claim));
+        states.held.extend(in_use.map(|(at, changed)| Held { at, changed: Some(*changed) }));
+    }
+    // The offer has only parts of a named backup. A claim with another volume has no restore to undo.
+    let Moment { at, revision, .. } = record.request.moment();
+    let revision = revision.filter(|_| record.claims.iter().all(|claim| has_source(objects, record, claim)));
+    plan(record, Moment { at, revision, named: None }, all).into_iter().map(|(_, data)| data).collect()
+}
+
+/// Whether the choice depends on the backups.
+pub(crate) fn are_needed(objects: &dyn Objects, record: &Record) -> bool {
+    record.request.search().is_some() && choose(objects, record, None).contains(&Data::Undecided)
+}
+
+fn plan(record: &Record, moment: Moment, group: Vec<VolumeStates>) -> Vec<(String, Data)> {
+    let command = if record.kind() == Kind::Recover { Command::Recover } else { Command::RestoreData };
+    let request = restore_plan::Request { command, scope: Scope::Object, moment };
+    restore_plan::plan(&request, &Inventory { volumes: vec![group], ..Inventory::default() }).volumes
+}
+
+/// Whether a claim is bound to the volume whose earlier data it gets.
+fn has_source(objects: &dyn Objects, record: &Record, claim: &Claim) -> bool {
+    let bound = volumes::bound(objects, &record.namespace, &claim.name);
+    bound.is_some_and(|volume| *objects::name(&volume) == *source(objects, record, claim))
 }

@@ -34,30 +34,12 @@ pub(super) enum Stop {
 
 /// Divides claims into groups, such that no pod has claims of two groups.
 pub fn groups(objects: &dyn Objects, namespace: &str, claims: &[String]) -> Vec<Vec<String>> {
-    let (pods, mut left) = (unfinished(objects, namespace), BTreeSet::from_iter(claims.iter().cloned()));
-    let mut groups = Vec::new();
-    while let Some(first) = left.pop_first() {
-        groups.push(linked(&pods, vec![first], &mut |claim| left.remove(claim)));
-    }
-    groups
+    restore_plan::groups(&claims_of_each(objects, namespace), claims)
 }
 
-/// Adds the claims that share a pod with one of the group and that `accepts` accepts.
-pub(super) fn linked(
-    pods: &[Value],
-    mut group: Vec<String>,
-    accepts: &mut dyn FnMut(&str) -> bool,
-) -> Vec<String> {
-    let (pods, mut next): (Vec<Vec<String>>, _) = (pods.iter().map(claims_of).collect(), 0);
-    while let Some(claim) = group.get(next).cloned() {
-        for other in pods.iter().filter(|claims| claims.contains(&claim)).flatten() {
-            if !group.contains(other) && accepts(other) {
-                group.push(other.clone());
-            }
-        }
-        next += 1;
-    }
-    group
+/// The claims of each unfinished pod of a namespace.
+pub fn claims_of_each(objects: &dyn Objects, namespace: &str) -> Vec<Vec<String>> {
+    unfinished(objects, namespace).iter().map(claims_of).collect()
 }
 
 /// The pods of a namespace that have claims and have not ended.

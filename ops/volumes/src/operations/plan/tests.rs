@@ -8,17 +8,17 @@ use api_objects::tree::set;
 use api_objects::volume_backups::STATUS;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use volume_data::orders::{Progress, Snapshot};
+use volume_data::orders::Progress;
 
 use super::attempt::{Orders, Step};
 use super::nodes::OUT_OF_SERVICE;
-use super::{admission, attempt, automatic, cleanup, offers, pods, volumes};
+use super::{admission, attempt, automatic, cleanup, volumes};
 use crate::context::{Filters, Server};
 use crate::operations::fixtures::{self, SHOP};
 use crate::operations::objects::{
     CLAIMS, CLASSES, CONFIG_MAPS, Change, Listed, NODES, Objects, PODS, VOLUMES,
 };
-use crate::operations::record::{ClusterRestore, Kind, Operation, Phase, Record};
+use crate::operations::record::{ClusterRestore, Kind, Operation, Origin, Phase, Record, Request};
 use crate::operations::restored::{self, Restored, VolumeRestore};
 
 const NOW: Timestamp = Timestamp::constant(100, 0);
@@ -85,7 +85,7 @@ fn check(request: &Value, changes: Value, expected: &str) {
     let copies =
         record.claims.iter().filter_map(|claim| Some(format!(" {}>{}", claim.name, claim.to.as_ref()?.node)));
     let found =
-        format!("{:?}{} {:?} {}", record.phase, copies.collect::<String>(), record.skipped, record.message);
+        format!("{:?}{} {:?} {}", record.phase, copies.collect::<String>(), record.skipped(), record.message);
     assert!(found.contains(expected), "{found}");
 }
 
@@ -159,7 +159,7 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
     let (request, mut objects) = (json!({"kind": "move", "to": "m"}), cluster(&json!({})));
     check(&request, json!({}), "Done []");
     let mut old = objects.get(VOLUMES, "", "pvc-b").unwrap();
-    Place { volume: "pvc-b".to_owned(), copy: None }.assign(&mut old, "m");
+    Place::parse("pvc-b").unwrap().assign(&mut old, "m");
     objects.insert(VOLUMES, old);
     let record = admit(&objects, &request, &[]).unwrap();
     assert_eq!(Vec::from_iter(record.claims.iter().map(|claim| &*claim.name)), ["b"]);
@@ -280,55 +280,6 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
     assert_eq!(next(&objects, 101), ("m".to_owned(), 0));
 }
 
-/// Each digit is a backup at that second, and `+` says that the one before it was made together with the other volume.
-#[test]
-fn half_of_a_backup_is_not_restored() {
-    let backups = |(own, other): (&str, &str), text: &str| {
-        let snapshot = |word: &str| Snapshot {
-            id: word[..1].to_owned(),
-            time: Timestamp::constant(word[..1].parse().unwrap(), 0),
-            bytes: 0,
-            tags: Vec::from_iter(word.ends_with('+').then(|| format!("with={other}"))),
-        };
-        offers::Backups {
-            claim: own.to_owned(),
-            volume: own.to_owned(),
-            copy: None,
-            snapshots: text.split_whitespace().map(snapshot).collect(),
-        }
-    };
-    for (a, b, at, expected) in [
-        ("1+ 2+", "1+ 2+", 9, "22"),
-        ("1+ 2+", "1+ 2+", 1, "11"),
-        ("1+ 2+", "1+", 9, "11"),
-        ("1+ 5", "1+", 9, "51"),
-        ("2+", "", 9, "2"),
-        ("2", "3", 1, ""),
-    ] {
-        let picked =
-            offers::pick(&[backups(("a", "b"), a), backups(("b", "a"), b)], Some(Timestamp::constant(at, 0)));
-        assert_eq!(picked.into_values().map(|(id, _)| id).collect::<String>(), expected, "{a} | {b}");
-    }
-}
-
-#[test]
-fn the_latest_backup_is_one_of_the_present_copy_if_that_has_any() {
-    let snapshot = |(second, copy): (i64, &str)| Snapshot {
-        id: copy.to_owned(),
-        time: Timestamp::constant(second, 0),
-        bytes: 0,
-        tags: vec![format!("copy={copy}")],
-    };
-    for (copy, at, expected) in
-        [("first", None, "first"), ("moved", None, "trial"), ("first", Some(NOW), "trial")]
-    {
-        let snapshots = [(1, "first"), (2, "trial")].map(snapshot).into();
-        let own =
-            offers::Backups { claim: "a".into(), volume: "a".into(), copy: Some(copy.into()), snapshots };
-        assert_eq!(offers::pick(&[own], at)["a"].0, expected);
-    }
-}
-
 #[test]
 fn only_a_user_recovers_from_an_older_backup_than_the_recorded_one() {
     for (second, is_automatic, phase, part) in [
@@ -357,17 +308,51 @@ fn a_repeated_restore_takes_no_later_backup() {
     let write = attempt::roll_back(&objects, &begun, abort, Timestamp::MAX).pop().unwrap();
     let Change::Put(object) = write.change else { panic!("the record is not written") };
     let record = Operation::of(object).unwrap().record;
-    assert_eq!((record.phase, record.at), (Phase::Pending, Some(NOW)));
+    assert_eq!((record.phase, record.request.moment().at), (Phase::Pending, Some(NOW)));
+}
+
+/// A restore of the claim `a` to second 100, when its volume had the copy `old` on a host.
+fn restore_of_old(host: &str) -> Value {
+    let claims = json!([{"name": "a", "source": "pvc-a", "then": {"named": {"host": host, "copy": "old"}}}]);
+    json!({"kind": "restore", "at": NOW, "offers": {}, "claims": claims})
+}
+
+fn keeping(text: &str) -> Value {
+    json!({"metadata": {"annotations": {api_objects::kept::COPIES: text}}})
+}
+
+#[test]
+fn data_that_another_node_keeps_is_copied_to_the_node_of_the_volume() {
+    let record =
+        admit(&cluster(&json!({"nodes/n": keeping("pvc-a_old=100000")})), &restore_of_old("n"), &[]).unwrap();
+    assert!(matches!(&record.claims[0].origin, Origin::Kept { kept, .. } if kept.node == "n"), "{record:?}");
+    assert_eq!(
+        record.claims[0].target().map(|(node, target)| (node, target.place.directory())),
+        Some(("m", "pvc-a_c".into()))
+    );
+    let of_stranger = cluster(&json!({"nodes/m": keeping("pvc-a_old=100000")}));
+    assert!(admit(&of_stranger, &restore_of_old("n"), &[]).is_none(), "the volume never had that copy on m");
+}
+
+#[test]
+fn data_that_has_not_changed_since_the_moment_stays_in_use() {
+    for (changed, phase) in [(95, Phase::Done), (101, Phase::Copying), (85, Phase::Copying)] {
+        let [saved, changed] = [90, changed].map(|second| Timestamp::constant(second, 0));
+        let mut request = restore_of_old("m");
+        request["claims"][0]["then"]["named"]["copy"] = "first".into();
+        request["offers"] = json!({"1": {"snapshots": {"a": ["s", saved]}, "changed": {"a": changed}}});
+        assert_eq!(admit(&cluster(&json!({})), &request, &[]).unwrap().phase, phase, "{changed}");
+    }
 }
 
 #[test]
 fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
-    let claims = json!([{"name": "a", "source": "pvc-a", "kept": {"copy": "old", "changed": NOW}}]);
-    let request = json!({"kind": "restore", "offers": {}, "claims": claims});
-    let listed =
-        |text: &str| json!({"nodes/m": {"metadata": {"annotations": {api_objects::kept::COPIES: text}}}});
+    let (request, listed) = (restore_of_old("m"), |text: &str| json!({"nodes/m": keeping(text)}));
     for text in ["", "pvc-b_old=100000", "pvc-a_old=100001"] {
-        check(&request, listed(text), "Failed [] the node of a no longer keeps");
+        assert!(
+            admit(&cluster(&listed(text)), &request, &[]).is_none(),
+            "with {text:?}, it waits for the backups"
+        );
     }
     let record = admit(&cluster(&listed("pvc-a_old=100000")), &request, &[]).unwrap();
     assert_eq!(record.claims[0].to.as_ref().unwrap().copy.as_deref(), Some("old"));
@@ -427,16 +412,6 @@ fn each_volume_of_a_node_is_either_moved_or_named() {
 }
 
 #[test]
-fn claims_that_share_pods_form_a_group() {
-    let mut objects = Listed::default();
-    ["ab", "cb", "dx", "xe"]
-        .into_iter()
-        .for_each(|claims| objects.insert(PODS, fixtures::pod(claims, claims)));
-    let groups = pods::groups(&objects, SHOP, &["a", "b", "c", "d", "e"].map(str::to_owned));
-    assert_eq!(Vec::from_iter(groups.iter().map(|group| group.concat())), ["abc", "d", "e"]);
-}
-
-#[test]
 fn a_tenant_clones_only_its_own_claims_and_one_at_a_time() {
     let step = |source: Value, storage: &str, others: &[Operation]| {
         let spec = json!({"dataSourceRef": source, "resources": {"requests": {"storage": storage}}});
@@ -446,7 +421,8 @@ fn a_tenant_clones_only_its_own_claims_and_one_at_a_time() {
             admit(&objects, &json!({"kind": "clone", "claims": [{"name": "new", "source": "pvc-b"}]}), &[])
                 .unwrap();
         let step = automatic::clone(&objects, &objects.get(CLAIMS, SHOP, "new").unwrap(), others, true);
-        let source = if admitted.phase == Phase::Copying { &admitted.claims[0].source } else { "refused" };
+        let source =
+            if admitted.phase == Phase::Copying { admitted.claims[0].source.as_str() } else { "refused" };
         format!("{source} {step:?}")
     };
     let of = |namespace: &str| json!({"kind": "PersistentVolumeClaim", "namespace": namespace, "name": "a"});
@@ -500,7 +476,7 @@ fn a_lock_lasts_only_while_its_operation_stops_pods() {
         cluster(&json!({"persistentvolumes/pvc-a": {"metadata": {"annotations": {LOCK: "x"}}}}));
     assert!(cleanup::release(&objects, "pvc-a").is_some());
     for (phase, is_released) in [("stopping", false), ("failed", true), ("of a later version", false)] {
-        let mut object = Record::default().config_map("x");
+        let mut object = Record::new(Request::Clone, SHOP, []).config_map("x");
         object["data"]["record"] =
             json!({"kind": "move", "namespace": SHOP, "claims": [], "phase": phase}).to_string().into();
         objects.insert(CONFIG_MAPS, object);
@@ -534,8 +510,10 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
 #[test]
 fn a_saved_pod_does_not_wait_for_its_lost_node() {
     let claim = json!({"name": "a", "isLost": true, "from": {"node": "m", "host": "m"}});
-    let interrupted =
-        operation("x", json!({"kind": "recover", "claims": [claim], "pods": [fixtures::pod("set", "ab")]}));
+    let interrupted = operation(
+        "x",
+        json!({"kind": "recover", "lost": "m", "claims": [claim], "pods": [fixtures::pod("set", "ab")]}),
+    );
     for (status, is_forced) in [("Unknown", true), ("True", false)] {
         let step =
             cleanup::next(&cluster(&json!({"nodes/m": ready(status)})), &interrupted, Duration::ZERO, NOW);

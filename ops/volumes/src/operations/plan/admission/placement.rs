@@ -13,19 +13,22 @@ use crate::inventory::claims_of;
 use crate::operations::objects::{self, CLAIMS, VOLUMES};
 use crate::operations::plan::nodes::{Needs, Taken};
 use crate::operations::plan::{pods, volumes};
-use crate::operations::record::{Claim, Kind, Location, Phase};
+use crate::operations::record::{Claim, Kind, Location, Origin, Phase};
 
 impl Admission<'_> {
     /// Chooses the nodes of the new copies. A restored volume stays on its node, and all others go to one node.
     pub(super) fn place(&mut self) -> Result<(), Halt> {
         let pods =
-            if self.record.kind == Kind::Clone { Vec::new() } else { pods::of(self.objects, &self.record) };
+            if self.record.kind() == Kind::Clone { Vec::new() } else { pods::of(self.objects, &self.record) };
         pods::check(&pods)?;
         let mut taken = Taken::of(self.objects, self.inputs.operations.iter().map(|other| &other.record));
-        let (mut claims, is_restore) = (self.record.claims.clone(), self.record.kind == Kind::Restore);
+        let (mut claims, is_restore) = (self.record.claims.clone(), self.record.kind() == Kind::Restore);
         for claim in claims.iter_mut().filter(|_| is_restore) {
-            if claim.kept.is_some() && !claim.volume.is_empty() {
-                claim.to = Some(self.nodes.kept_location(claim)?);
+            if let Origin::Kept { kept, .. } = &claim.origin
+                && claim.source == claim.volume
+                && claim.reachable().is_some_and(|from| from.node == kept.node)
+            {
+                claim.to = Some(kept.clone());
                 continue;
             }
             let Some(node) = claim.reachable().and_then(|from| self.nodes.named(&from.node)) else {
@@ -119,10 +122,10 @@ impl Admission<'_> {
         });
         let names =
             Vec::from_iter(leaving.iter().map(|claim| format!("{namespace}/{}", claim.name))).join(", ");
-        let Some(name) = self.record.to.clone().or(selected) else {
+        let Some(name) = self.record.request.chosen_node().cloned().or(selected) else {
             let mut node = self.nodes.choose(&needs, taken, rejected);
             // Only a move has running pods to lose. The others save the data also if its pods must wait.
-            if self.record.kind != Kind::Move {
+            if self.record.kind() != Kind::Move {
                 node = node.or_else(|_| self.nodes.choose(&needs, taken, &BTreeMap::new()));
             }
             let node = node.map_err(|why| {

@@ -1,0 +1,155 @@
+//! One claim of an operation: the copy that it has, the copy that it gets, and where the data for that comes from.
+
+use api_objects::copies::Place;
+use api_objects::ids::{ClaimUid, CopyId, SnapshotId, VolumeName};
+use api_objects::kept::{CopyAt, Lineage};
+use jiff::Timestamp;
+use restore_plan::{Data, Part};
+use serde::{Deserialize, Serialize};
+use volume_data::orders::Target;
+
+use super::is_default;
+
+/// A request needs only the name. The admission fills in the rest for each attempt.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Claim {
+    /// Its name.
+    pub name: String,
+    /// The volume whose earlier data is restored, or which is cloned; by default that of the claim.
+    #[serde(skip_serializing_if = "is_default")]
+    pub source: VolumeName,
+    /// The copies of that volume until the moment of a restore. Without them, only its backups count.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub then: Option<Lineage>,
+    /// Its uid.
+    #[serde(skip_serializing_if = "is_default")]
+    pub uid: ClaimUid,
+    /// The name of its volume.
+    #[serde(skip_serializing_if = "is_default")]
+    pub volume: VolumeName,
+    /// The size of its volume.
+    #[serde(skip_serializing_if = "is_default")]
+    pub bytes: u64,
+    /// The file system of the new copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file_system: Option<String>,
+    /// The copy that the volume names; `None` if the operation creates the volume.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<Location>,
+    /// Whether the node of that copy counts as lost, and gets no order.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_lost: bool,
+    /// The copy that the volume names afterwards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<Location>,
+    /// Where the data for that copy comes from.
+    #[serde(flatten)]
+    pub origin: Origin,
+}
+
+/// Where the data of a claim comes from. JSON tells the variants apart by their fields, which are those of earlier versions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Origin {
+    /// A backup. For an operation that makes one, this is its result.
+    Backup {
+        /// Its id.
+        snapshot: SnapshotId,
+        /// The instant that it shows.
+        time: Timestamp,
+    },
+    /// A copy that no volume names. On the node of its own volume, that volume names it again. Otherwise it is copied.
+    Kept {
+        /// The copy.
+        kept: Location,
+        /// As in [`restore_plan::Held`].
+        changed: Option<Timestamp>,
+        /// The instant that it shows.
+        time: Timestamp,
+    },
+    /// The source of a clone.
+    Clone {
+        /// The copy of that volume.
+        original: Location,
+    },
+    /// The claim has the data of the moment already.
+    Unchanged {
+        /// The last change of its files.
+        unchanged: Timestamp,
+    },
+    /// The data that the claim has: in a move, and until the admission has chosen.
+    Own {},
+}
+
+/// A copy of a volume on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Location {
+    /// The name of the node.
+    pub node: String,
+    /// Its host name label.
+    pub host: String,
+    /// As in [`Place`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyId>,
+}
+
+impl Claim {
+    /// The row of a restored or recovered claim in a report.
+    pub fn part(&self, namespace: &str) -> Option<Part> {
+        let data = match self.origin.clone() {
+            Origin::Backup { snapshot, time } => Data::Backup { snapshot, time },
+            Origin::Kept { kept, changed, time } => Data::Kept { at: kept.at(), changed, time },
+            Origin::Unchanged { unchanged } => {
+                Data::Unchanged { at: self.from.as_ref()?.at(), changed: unchanged }
+            }
+            Origin::Clone { .. } | Origin::Own {} => return None,
+        };
+        Some(data.part(namespace, &self.name, self.from.as_ref().map(|from| from.node.as_str())))
+    }
+
+    pub(in crate::operations) fn place(&self, location: &Location) -> Place {
+        Place { volume: self.volume.clone(), copy: location.copy.clone() }
+    }
+
+    /// Whether the volume names a kept copy again, so that nothing is copied.
+    pub(in crate::operations) fn returns_to_kept(&self) -> bool {
+        matches!(&self.origin, Origin::Kept { kept, .. } if self.source == self.volume && self.to.as_ref() == Some(kept))
+    }
+
+    /// The copy that the attempt fills, with its node. Only this one may be discarded.
+    pub(in crate::operations) fn target(&self) -> Option<(&str, Target)> {
+        let to = self.to.as_ref().filter(|_| !self.returns_to_kept())?;
+        Some((
+            &to.node,
+            Target { place: self.place(to), bytes: self.bytes, file_system: self.file_system.clone() },
+        ))
+    }
+
+    /// The old copy, if its node takes orders.
+    pub(in crate::operations) fn reachable(&self) -> Option<&Location> {
+        self.from.as_ref().filter(|_| !self.is_lost)
+    }
+}
+
+impl Origin {
+    /// The instant of earlier data.
+    pub fn time(&self) -> Option<Timestamp> {
+        match self {
+            Self::Backup { time, .. } | Self::Kept { time, .. } => Some(*time),
+            Self::Clone { .. } | Self::Unchanged { .. } | Self::Own {} => None,
+        }
+    }
+}
+
+impl Default for Origin {
+    fn default() -> Self {
+        Self::Own {}
+    }
+}
+
+impl Location {
+    pub(in crate::operations) fn at(&self) -> CopyAt {
+        CopyAt { host: self.host.clone(), copy: self.copy.clone() }
+    }
+}

@@ -1,0 +1,188 @@
+//! What is asked of an operation. Each kind has only its own fields, so a move with a moment or a clone with a lost node does not
+//! compile.
+//!
+//! In JSON these fields stand beside those of the record, because servers and commands of earlier versions read them there.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use api_objects::ids::SnapshotId;
+use command::failure::Failure;
+use jiff::Timestamp;
+use restore_plan::Moment;
+use serde::{Deserialize, Serialize};
+
+use super::is_default;
+
+/// The kind of an operation with its arguments.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub enum Request {
+    /// Takes volumes to another node, or converts their directories.
+    Move(Move),
+    /// Gives claims the data of an earlier moment.
+    Restore(Restore),
+    /// Starts the volumes of a lost node elsewhere, with the latest data that is left.
+    Recover(Recover),
+    /// Gives a new claim the data of the claim that it names as its source.
+    Clone,
+    /// Backs up volumes now.
+    Backup(Backup),
+}
+
+/// The kinds of [`Request`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "the variants of `Request` describe them")]
+pub enum Kind {
+    Move,
+    Restore,
+    Recover,
+    Clone,
+    Backup,
+}
+
+/// The arguments of `kontiki volume move`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Move {
+    /// The node that the user has chosen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+}
+
+/// The arguments of `kontiki restore --volumes`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Restore {
+    /// No later data is restored.
+    #[serde(flatten)]
+    pub moment: Moment,
+    /// Set if it is a part of the restore of a cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterRestore>,
+    /// Where the data comes from.
+    #[serde(flatten)]
+    pub search: Search,
+}
+
+/// The arguments of `kontiki volume recover`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Recover {
+    /// The node whose volumes are recovered.
+    pub lost: String,
+    /// The node that the user has chosen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// Where the data comes from.
+    #[serde(flatten)]
+    pub search: Search,
+}
+
+/// The arguments of `kontiki backup create`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Backup {
+    /// The directory or URL.
+    pub destination: PathBuf,
+    /// The time of the backup of the objects that it belongs to. Earlier versions give none.
+    #[serde(rename = "at", skip_serializing_if = "Option::is_none")]
+    pub of_objects: Option<Timestamp>,
+}
+
+/// The search for the data of a restore or a recovery, and the way back from its result.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Search {
+    /// The directory or URL of the backups; by default that of the schedule or of the last backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub destination: Option<PathBuf>,
+    /// What each server has found, by its id.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub offers: BTreeMap<String, Offer>,
+    /// The claims that stay untouched because no earlier state of them exists.
+    #[serde(skip_serializing_if = "is_default")]
+    pub skipped: Vec<String>,
+    /// A restore of this revision gives the volumes the copies back that this operation replaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo_revision: Option<u64>,
+}
+
+/// What the operations of a restored cluster know about its nodes, whose status is that of the backup at first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterRestore {
+    /// A node is present if it has renewed its lease after this revision.
+    pub revision: u64,
+    /// From then on, an absent node counts as lost.
+    pub wait_until: Timestamp,
+}
+
+/// What one server has found for the claims, by their names.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Offer {
+    /// Where its backups are.
+    pub destination: PathBuf,
+    /// The id and the instant of the best backup.
+    pub snapshots: BTreeMap<String, (SnapshotId, Timestamp)>,
+    /// The last change of the data in use, as its node has reported it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub changed: BTreeMap<String, Timestamp>,
+    /// Why the server cannot list the backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Failure>,
+}
+
+impl Request {
+    /// Its kind.
+    pub fn kind(&self) -> Kind {
+        match self {
+            Self::Move(_) => Kind::Move,
+            Self::Restore(_) => Kind::Restore,
+            Self::Recover(_) => Kind::Recover,
+            Self::Clone => Kind::Clone,
+            Self::Backup(_) => Kind::Backup,
+        }
+    }
+
+    /// The search of a restore or a recovery.
+    pub fn search(&self) -> Option<&Search> {
+        match self {
+            Self::Restore(Restore { search, .. }) | Self::Recover(Recover { search, .. }) => Some(search),
+            Self::Move(_) | Self::Clone | Self::Backup(_) => None,
+        }
+    }
+
+    /// As [`Self::search`].
+    pub fn search_mut(&mut self) -> Option<&mut Search> {
+        match self {
+            Self::Restore(Restore { search, .. }) | Self::Recover(Recover { search, .. }) => Some(search),
+            Self::Move(_) | Self::Clone | Self::Backup(_) => None,
+        }
+    }
+
+    /// The directory or URL of the backups, if it is known.
+    pub fn destination(&self) -> Option<&PathBuf> {
+        if let Self::Backup(backup) = self {
+            Some(&backup.destination)
+        } else {
+            self.search()?.destination.as_ref()
+        }
+    }
+
+    /// Set for a part of the restore of a cluster.
+    pub fn cluster(&self) -> Option<ClusterRestore> {
+        if let Self::Restore(restore) = self { restore.cluster } else { None }
+    }
+
+    /// The moment of a restore, and otherwise the latest one.
+    pub fn moment(&self) -> Moment {
+        if let Self::Restore(restore) = self { restore.moment } else { Moment::default() }
+    }
+
+    /// The node that the user has chosen.
+    pub(in crate::operations) fn chosen_node(&self) -> Option<&String> {
+        match self {
+            Self::Move(Move { to }) | Self::Recover(Recover { to, .. }) => to.as_ref(),
+            Self::Restore(_) | Self::Clone | Self::Backup(_) => None,
+        }
+    }
+}
