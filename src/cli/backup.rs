@@ -29,6 +29,7 @@ const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "Conf
 /// The values of a new schedule.
 const EVERY: SignedDuration = SignedDuration::from_hours(6);
 const KEEP: SignedDuration = SignedDuration::from_hours(7 * 24);
+const VERIFY_EVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// How long a command that also works without a cluster waits for the password of the volumes.
 const PASSWORD_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -43,7 +44,7 @@ pub(super) struct Backup {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Write one consistent revision of the cluster, and the data of its volumes.
+    /// Write one consistent revision of the cluster, the data of its volumes, and its pushed images.
     Create {
         /// Directory on the host of the server, or s3://, gs:// or az://BUCKET/FOLDER.
         #[arg(value_parser = directory)]
@@ -56,7 +57,7 @@ enum Verb {
     /// Let every server write backups, and archive all changes between them. Values that are not given stay as they are.
     Schedule {
         /// Directory on the host of each server, or s3://, gs:// or az://BUCKET/FOLDER.
-        #[arg(value_parser = directory, required_unless_present_any = ["off", "every", "keep", "volumes_every"])]
+        #[arg(value_parser = directory, required_unless_present_any = ["off", "every", "keep", "volumes_every", "verify_every"])]
         dir: Option<PathBuf>,
         /// Time between two backups; 6h in a new schedule.
         #[arg(long, value_parser = duration)]
@@ -67,6 +68,9 @@ enum Verb {
         /// Time between two backups of a volume whose claim names none, or never. It sets volume-backup-interval.
         #[arg(long, value_name = "TIME", value_parser = writing::interval, conflicts_with = "off")]
         volumes_every: Option<String>,
+        /// Time between two verifications of the backups, or never; 7d in a new schedule.
+        #[arg(long, value_name = "TIME", value_parser = verification, conflicts_with = "off")]
+        verify_every: Option<VerifyEvery>,
         /// Turn the schedule off. Its backups are kept.
         #[arg(long, conflicts_with = "dir")]
         off: bool,
@@ -89,7 +93,7 @@ enum Verb {
     },
     /// Count the objects of each resource at the end of a backup.
     Inspect(BackupArgs),
-    /// Check the hashes of a backup and of its archive, and read the data of all volumes.
+    /// Check the hashes of a backup and of its archive, and read the data of all volumes and pushed images.
     Verify {
         #[command(flatten)]
         backup: BackupArgs,
@@ -99,7 +103,7 @@ enum Verb {
         /// Also decrypt all Secrets with the keys in this file, and take the password of the volumes from it.
         #[arg(long, value_name = "FILE")]
         keys: Option<PathBuf>,
-        /// Do not read the data of volumes.
+        /// Do not read the data of volumes and images.
         #[arg(long)]
         no_volumes: bool,
         #[command(flatten)]
@@ -128,7 +132,12 @@ struct ScheduleChange {
     directory: Option<PathBuf>,
     every: Option<SignedDuration>,
     keep: Option<SignedDuration>,
+    verify_every: Option<VerifyEvery>,
 }
+
+/// The value of `--verify-every`; `None` is never.
+#[derive(Clone, Copy, Debug)]
+struct VerifyEvery(Option<SignedDuration>);
 
 /// The result of a verb as JSON and as text.
 pub(super) type CommandOutput = Result<(Value, String), Failure>;
@@ -148,21 +157,29 @@ fn duration(text: &str) -> Result<SignedDuration, String> {
         .ok_or_else(|| format!("expected a time such as 30m, 6h or 7d, and at least {EVERY_MIN:#}"))
 }
 
+fn verification(text: &str) -> Result<VerifyEvery, String> {
+    let every = (text.trim() != "never").then(|| duration(text)).transpose();
+    every.map(VerifyEvery).map_err(|expected| expected + ", or never")
+}
+
 impl Backup {
     pub(super) fn run(self, progress: &Progress) -> Result<(), Failure> {
         let (json, text) = match self.verb {
             Verb::Create { dir, inclusion, connection } => {
                 return writing::create(&connection, (&dir, &inclusion), self.output, progress);
             }
-            Verb::Schedule { dir, every, keep, volumes_every, connection, off: false } => run(async {
-                let report: Report = connection.members()?.backups(&Request::Report).await?;
-                let wanted = ScheduleChange { directory: dir, every, keep }.applied_to(report.schedule)?;
-                if let Some(interval) = volumes_every {
-                    writing::set_interval(&connection, &interval).await?;
-                }
-                let output = schedule(&connection, &wanted).await?;
-                writing::describe_schedule(&connection, &wanted.directory, output).await
-            })?,
+            Verb::Schedule { dir, every, keep, volumes_every, verify_every, connection, off: false } => {
+                run(async {
+                    let report: Report = connection.members()?.backups(&Request::Report).await?;
+                    let wanted = ScheduleChange { directory: dir, every, keep, verify_every }
+                        .applied_to(report.schedule)?;
+                    if let Some(interval) = volumes_every {
+                        writing::set_interval(&connection, &interval).await?;
+                    }
+                    let output = schedule(&connection, &wanted).await?;
+                    writing::describe_schedule(&connection, &wanted.directory, output).await
+                })?
+            }
             Verb::Schedule { connection, .. } => run(unschedule(&connection))?,
             Verb::List { dir, volumes, keys, connection } => {
                 let ((json, text), keys) = (list(&dir)?, keys.as_deref().map(Keys::read).transpose()?);
@@ -192,7 +209,8 @@ impl Backup {
 
 impl ScheduleChange {
     fn applied_to(self, present: Option<Schedule>) -> Result<Schedule, Failure> {
-        let new = |directory| Schedule { directory, every: EVERY, keep: KEEP };
+        let new =
+            |directory| Schedule { directory, every: EVERY, keep: KEEP, verify_every: Some(VERIFY_EVERY) };
         let base = present.or_else(|| self.directory.clone().map(new)).ok_or_else(|| {
             Failure::new(Code::Usage, "the cluster has no schedule of backups")
                 .fix("name a directory or a bucket: kontiki backup schedule DIR")
@@ -201,6 +219,7 @@ impl ScheduleChange {
             directory: self.directory.unwrap_or(base.directory),
             every: self.every.unwrap_or(base.every),
             keep: self.keep.unwrap_or(base.keep),
+            verify_every: self.verify_every.map_or(base.verify_every, |given| given.0),
         })
     }
 }
@@ -223,11 +242,15 @@ async fn schedule(connection: &Connection, schedule: &Schedule) -> CommandOutput
         match report.failure {
             Some(failure) if polls >= POLLS_BEFORE_FAILURE => return Err(failure),
             None if report.archives_to.as_ref() == Some(&schedule.directory) => {
-                let Schedule { directory, every, keep } = schedule;
+                let Schedule { directory, every, keep, verify_every } = schedule;
+                let verified = verify_every.map_or_else(
+                    || "the backups are not verified; add --verify-every 7d".to_owned(),
+                    |every| format!("the backups are verified every {every:#}"),
+                );
                 return Ok((
                     json!(schedule),
                     format!(
-                        "each server writes a backup to {} every {every:#}, archives all changes, and keeps {keep:#}",
+                        "each server writes a backup to {} every {every:#}, archives all changes, and keeps {keep:#}\n{verified}",
                         directory.display()
                     ),
                 ));
@@ -317,12 +340,14 @@ impl BackupArgs {
             let census = boots.then(booting).transpose()?;
             let reading = |(connection, progress)| {
                 let data = reading::VolumeBackups { dir: &self.dir, keys: keys.as_ref(), connection };
-                run(data.verify(loaded.state.view(), progress))
+                run(data.verify(&backup, loaded.state.view(), progress))
             };
             Ok((loaded.state.view().revision(), census, volumes.map(reading).transpose()?))
         });
         backup.verified = checked.is_ok().then(Timestamp::now);
-        if let Err(failure) = backup.save() {
+        if let Err(failure) =
+            folder::amend(&self.dir, |one| one.name == backup.name, |one| one.verified = backup.verified)
+        {
             tracing::warn!(%failure, "cannot record the result of the verification");
         }
         let (revision, census, volumes) = checked?;

@@ -28,7 +28,8 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &Cancell
         Arc::new(peers.liveness(SILENCE_MAX)),
         stop.clone(),
     );
-    tasks.spawn(stop.clone().run_until_cancelled_owned(backups::run(context.clone())).map(drop));
+    let backing_up = backups::run(context.clone(), prepared.backups.clone(), keys.dir.clone());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(backing_up).map(drop));
     let dir = keys.dir.clone();
     let explainer =
         config.scheduler.as_ref().map(|scheduler| scheduler.explainer.clone()).unwrap_or_default();

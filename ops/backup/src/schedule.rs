@@ -4,10 +4,12 @@
 //! that the state was current at its time, so it is made only from a state that a quorum has confirmed.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use api_objects::images::Record;
 use command::failure::{Code, Failure};
+use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use raft_store::{Interest, Key, Revision, Store, View};
 use serde::{Deserialize, Serialize};
@@ -40,6 +42,39 @@ pub struct Schedule {
     pub every: SignedDuration,
     /// How far back a restore is possible.
     pub keep: SignedDuration,
+    /// The interval between two verifications. A schedule of an earlier version has none.
+    #[serde(default, rename = "verifyEvery", skip_serializing_if = "Option::is_none")]
+    pub verify_every: Option<SignedDuration>,
+}
+
+/// The regular verification of the backups of one server.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Verification {
+    /// The destination that it is about.
+    pub directory: PathBuf,
+    /// When the last attempt ended, or else when the server began to follow the schedule.
+    pub attempted: Timestamp,
+    /// When it last passed.
+    pub passed: Option<Timestamp>,
+    /// Chooses the share of the data that is read next.
+    pub round: u32,
+    /// Why the last attempt has failed.
+    pub failure: Option<Failure>,
+}
+
+/// Saves pushed images for the manual backup with this name in a directory. Only another crate can reach the nodes.
+pub type ImageSaver = Box<
+    dyn Fn(PathBuf, String, Vec<Record>) -> BoxFuture<'static, Result<SavedImages, Failure>> + Send + Sync,
+>;
+
+/// The pushed images of a manual backup.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SavedImages {
+    /// The digests of those that it has, once for each name.
+    pub digests: Vec<String>,
+    /// The name of each that no node could send, with the reason.
+    pub missing: Vec<String>,
 }
 
 /// The backups of one server.
@@ -48,6 +83,10 @@ pub struct Backups {
     /// The store whose state is saved.
     pub store: Store,
     last_step: Arc<Mutex<Step>>,
+    images_failure: Arc<Mutex<Option<Failure>>>,
+    verification: Arc<Mutex<Option<Verification>>>,
+    /// A server that cannot have nodes has none.
+    pub image_saver: Arc<OnceLock<ImageSaver>>,
 }
 
 /// The result of the last step of the schedule.
@@ -95,23 +134,63 @@ impl Schedule {
             (read.directory.is_absolute() || is_url(&read.directory))
                 && read.every >= EVERY_MIN
                 && read.keep.is_positive()
+                && read.verify_every.is_none_or(|every| every >= EVERY_MIN)
         });
         valid.map(Some).ok_or_else(|| {
             Failure::new(Code::Usage, format!("the ConfigMap kube-system/{CONFIG_MAP} is invalid"))
                 .fix("write it again: kontiki backup schedule DIR")
         })
     }
+
+    /// The time between two removals of expired data of volumes and images. Each lists all of it, so there are only a few in
+    /// the kept time.
+    pub fn sweep_every(&self) -> Duration {
+        (self.keep.unsigned_abs() / 8).clamp(Duration::from_secs(15), Duration::from_hours(24))
+    }
+
+    /// The time before the first removal. A server that restarts often still cleans up.
+    pub fn first_sweep_after(&self) -> Duration {
+        self.sweep_every().min(Duration::from_mins(30))
+    }
+}
+
+impl Verification {
+    /// The failure, if it means that a restore would lack something.
+    pub fn damage(&self) -> Option<&Failure> {
+        self.failure.as_ref().filter(|failure| failure.code() == Code::Damaged as u8)
+    }
 }
 
 impl Backups {
     /// Writes nothing until [`Self::run`] is polled.
     pub fn new(store: Store) -> Self {
-        Self { store, last_step: Arc::default() }
+        let (images_failure, verification, image_saver) = Default::default();
+        Self { store, last_step: Arc::default(), images_failure, verification, image_saver }
     }
 
     /// What the schedule has last done or failed to do.
     pub fn last_step(&self) -> Step {
         self.last_step.lock().expect("no holder panics").clone()
+    }
+
+    /// Why the schedule cannot save the pushed images.
+    pub fn images_failure(&self) -> Option<Failure> {
+        self.images_failure.lock().expect("no holder panics").clone()
+    }
+
+    /// Changes [`Self::images_failure`].
+    pub fn set_images_failure(&self, failure: Option<Failure>) {
+        *self.images_failure.lock().expect("no holder panics") = failure;
+    }
+
+    /// `None` if the schedule verifies nothing.
+    pub fn verification(&self) -> Option<Verification> {
+        self.verification.lock().expect("no holder panics").clone()
+    }
+
+    /// Changes [`Self::verification`].
+    pub fn set_verification(&self, verification: Option<Verification>) {
+        *self.verification.lock().expect("no holder panics") = verification;
     }
 
     /// Follows the schedule. After `stop`, it writes a last frame.
@@ -152,7 +231,7 @@ impl Backups {
     /// Returns the result, and the time from the beginning of this step to the next one.
     async fn step(
         &self,
-        Schedule { directory, every, keep }: Schedule,
+        Schedule { directory, every, keep, .. }: Schedule,
         writer: &mut Option<Writer>,
         confirmed: Option<(Timestamp, LoadedState)>,
         is_last: bool,

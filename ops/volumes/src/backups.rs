@@ -6,9 +6,11 @@
 //! | `orders`, `status` | back up or restore once, and record the result in the volume |
 //! | `coverage`, `plan`, `queue`, `schedule` | decide which volumes are backed up, when and by which server, and do so |
 //! | `retention`, `cleanup` | decide which backups have expired, and remove them |
-//! | `verification`, `metrics` | check a repository, and report the last backups |
+//! | `verification`, `completeness`, `routine` | check a repository, check that a backup lacks nothing, and do both regularly |
+//! | `metrics` | reports the last backups |
 
 mod cleanup;
+mod completeness;
 mod coverage;
 mod metrics;
 mod orders;
@@ -17,30 +19,36 @@ mod plan;
 mod queue;
 mod repository;
 mod retention;
+mod routine;
 mod schedule;
 mod status;
 mod tags;
 mod verification;
 
+use std::path::PathBuf;
+
 use futures::future::BoxFuture;
+use kontiki_backup::schedule::Backups;
 use runtime::panics::retrying;
 
 use crate::context::Context;
 
+pub use completeness::{Completeness, Verifier};
 pub use coverage::Coverage;
 pub use metrics::write_metrics;
 pub use orders::{OnProgress, Source, back_up, restore, snapshots};
 pub use password::Password;
 pub use repository::{Destination, Repository, destination, is_shared};
-pub use tags::{Kind, keep_named, tag};
+pub use tags::{described, kind_tag, tag};
 pub use verification::Checked;
 
-/// Follows the schedule, and removes expired backups, for as long as it is polled.
-pub fn run(context: Context) -> BoxFuture<'static, ()> {
+/// Follows the schedule, removes expired backups and verifies the others, for as long as it is polled. `server_dir` has the store.
+pub fn run(context: Context, of_objects: Backups, server_dir: PathBuf) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         tokio::join!(
             retrying("volume-backups", || schedule::run(&context)),
-            retrying("volume-retention", || cleanup::run(&context))
+            retrying("volume-retention", || cleanup::run(&context)),
+            retrying("backup-verification", || routine::run(&context, &of_objects, &server_dir))
         );
     })
 }

@@ -8,7 +8,7 @@ use apiserver::ApiServer;
 use apiserver::signing::SERVERS;
 use command::failure::{Code, Failure};
 use json_tree::Value;
-use raft_store::{Feature, MemberId, Store};
+use raft_store::{Feature, MemberId, Store, View};
 use runtime::events::Style;
 use runtime::{Client, Recorder, Regarding, Severity};
 use tokio_util::sync::CancellationToken;
@@ -79,7 +79,12 @@ impl Context {
 
     /// The objects as this server has them now.
     pub fn state(&self) -> State {
-        State::new(self.store.view(), Some(self.keyring.clone()))
+        self.state_of(self.store.view())
+    }
+
+    /// An earlier state, with the keys of this server.
+    pub(crate) fn state_of(&self, view: View) -> State {
+        State::new(view, Some(self.keyring.clone()))
     }
 
     /// The objects with every write that was acknowledged before the call.
@@ -122,7 +127,7 @@ impl Context {
             kind: "PersistentVolumeClaim".to_owned(),
             namespace: volume.namespace.clone(),
             name: volume.claim.clone(),
-            uid: volume.claim_uid.clone(),
+            uid: volume.claim_uid.to_string(),
             resource_version: String::new(),
         };
         let start =

@@ -2,23 +2,24 @@
 
 use std::collections::BTreeSet;
 
+use api_objects::ids::VolumeName;
 use tokio::sync::watch;
 
 /// The names of the volumes that a task works on.
 #[derive(Clone, Default)]
-pub(crate) struct Turns(watch::Sender<BTreeSet<String>>);
+pub(crate) struct Turns(watch::Sender<BTreeSet<VolumeName>>);
 
 /// Other tasks wait for these volumes until it is dropped.
 pub(crate) struct Turn {
     turns: Turns,
-    volumes: Vec<String>,
+    volumes: Vec<VolumeName>,
 }
 
 impl Turns {
     /// Takes all volumes at once, so that two tasks never wait for each other.
-    pub(crate) async fn take(&self, volumes: Vec<String>) -> Turn {
+    pub(crate) async fn take(&self, volumes: Vec<VolumeName>) -> Turn {
         let mut changes = self.0.subscribe();
-        let take = |taken: &mut BTreeSet<String>| {
+        let take = |taken: &mut BTreeSet<VolumeName>| {
             let is_free = !volumes.iter().any(|volume| taken.contains(volume));
             taken.extend(volumes.iter().filter(|_| is_free).cloned());
             is_free
@@ -45,7 +46,7 @@ mod tests {
     #[tokio::test]
     async fn a_task_that_waits_holds_none_of_its_volumes() {
         let turns = Turns::default();
-        let take = |names: &str| Box::pin(turns.take(names.chars().map(String::from).collect()));
+        let take = |names: &str| Box::pin(turns.take(names.chars().map(VolumeName::new).collect()));
         let first = take("ab").await;
         let mut waiting = take("bc");
         assert!((&mut waiting).now_or_never().is_none());

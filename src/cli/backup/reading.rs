@@ -4,23 +4,24 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use api_objects::volume_backups::Completed;
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Code, Failure};
 use command::progress::Progress;
 use jiff::Timestamp;
 use json_tree::json;
-use kontiki_backup::folder::{self, Backup};
-use kontiki_backup::schedule::Schedule;
+use kontiki_backup::folder::Backup;
+use kontiki_backup::images;
+use kontiki_backup::request::open;
 use kontiki_cluster::keys::file::KeyFile;
-use kontiki_volumes::backups::{self, Checked, Destination, Kind, Password, Repository};
-use kontiki_volumes::inventory::{State, VOLUMES, Volume};
+use kontiki_volumes::backups::{self, Checked, Completeness, Destination, Password, Repository, Verifier};
+use kontiki_volumes::inventory::{State, Volume};
 use raft_store::View;
+use volume_data::jobs::Share;
 use volume_data::orders::Snapshot;
 
 use super::{CommandOutput, PASSWORD_WAIT_MAX};
 use crate::cli::keys::Keys;
 use crate::cli::member::Connection;
-use crate::cli::table::{size, table};
+use crate::cli::table::{safe, size, table};
 
 /// The repositories in a directory, and where their password may be.
 pub(super) struct VolumeBackups<'a> {
@@ -49,7 +50,7 @@ impl VolumeBackups<'_> {
                 .map(|time| time.map_or("-".to_owned(), |time| format!("{time:.0}")));
             let claim = snapshots.last().map_or("-".to_owned(), claim_of);
             rows.push(vec![
-                repository.volume,
+                repository.volume.to_string(),
                 claim,
                 times.len().to_string(),
                 from,
@@ -68,7 +69,7 @@ impl VolumeBackups<'_> {
         for repository in &repositories {
             let snapshots = opened(repository, password.as_ref()).await.unwrap_or_else(|failure| {
                 tracing::warn!(
-                    volume = repository.volume,
+                    volume = %repository.volume,
                     failure = failure.summary(),
                     "cannot list a volume"
                 );
@@ -76,7 +77,8 @@ impl VolumeBackups<'_> {
                 Vec::new()
             });
             for snapshot in snapshots {
-                let (Snapshot { id, time, bytes, .. }, kind) = (&snapshot, Kind::of(&snapshot).tag());
+                let (Snapshot { id, time, bytes, .. }, kind) =
+                    (&snapshot, backups::kind_tag(backups::described(&snapshot).kind));
                 let [namespace, claim, node] =
                     ["namespace", "claim", "node"].map(|name| backups::tag(&snapshot, name));
                 listed.push(json!({
@@ -90,7 +92,7 @@ impl VolumeBackups<'_> {
                     size(&(*bytes).into()),
                     kind.to_owned(),
                     id,
-                    repository.volume.clone(),
+                    repository.volume.to_string(),
                 ]);
             }
         }
@@ -102,11 +104,13 @@ impl VolumeBackups<'_> {
 
     /// Reads the data of all volumes, given the objects of a backup in the same directory. Each line of the text begins with a
     /// line break.
-    pub(super) async fn verify(&self, view: &View, progress: &Progress) -> CommandOutput {
+    pub(super) async fn verify(&self, backup: &Backup, view: &View, progress: &Progress) -> CommandOutput {
         let repositories = self.repositories().await?;
+        let needs_password =
+            !repositories.is_empty() || !images::all_records(view, &|object| open(object, None)).is_empty();
         let keyring = match self.keys {
             Some(keys) => Some(keys.keyring()?),
-            None if repositories.is_empty() => None,
+            None if !needs_password => None,
             None => self
                 .connection
                 .server_dir()
@@ -117,14 +121,16 @@ impl VolumeBackups<'_> {
         let state = State::new(view.clone(), keyring.map(Arc::new));
         let own = self.keys.and_then(Keys::volume_password).or_else(|| Password::in_state(&state));
         let is_own = own.is_some();
-        let password = if is_own || repositories.is_empty() { own } else { self.password().await };
+        let password = if is_own || !needs_password { own } else { self.password().await };
+        let (dir, password) = (self.dir, password.as_ref());
+        let verifier =
+            Verifier { dir, backup, state: &state, password, is_own_password: is_own, share: Share::ALL };
         let (mut checked, mut failures) = (Vec::new(), Vec::new());
         for repository in &repositories {
-            let label =
-                Volume::read(&state, &repository.volume).map_or(repository.volume.clone(), |one| one.label());
-            let must_open = is_own && state.find(VOLUMES, "", &repository.volume).is_some();
+            let label = Volume::read(&state, &repository.volume)
+                .map_or(repository.volume.to_string(), |one| one.label());
             let step = progress.step(&format!("reading the backups of {label}"));
-            match check(repository, password.as_ref(), must_open).await {
+            match verifier.check(repository).await {
                 Ok(one) => {
                     step.done(&format!("read the backups of {label}"));
                     checked.push(one);
@@ -135,61 +141,18 @@ impl VolumeBackups<'_> {
                 }
             }
         }
-        let absent = self.absent(&state, &repositories, password.as_ref()).await;
-        match failures.into_iter().next() {
-            Some(failure) => Err(failure),
-            None => Ok((json!(checked), described(&checked) + &absent?)),
-        }
+        failures.into_iter().next().map_or(Ok(()), Err)?;
+        let Completeness { images, unchecked } = verifier.check_complete(&repositories).await?;
+        let mut text = described(&checked);
+        text.extend((images > 0).then(|| {
+            format!("\n{images} pushed {} whole", if images == 1 { "image is" } else { "images are" })
+        }));
+        text.extend(unchecked.iter().map(|what| format!("\nnot checked: {}", safe(what))));
+        Ok((json!(checked), text))
     }
 
-    /// Fails if the last backup that a volume records belongs here and is missing. Names those that are in another place.
-    async fn absent(
-        &self,
-        state: &State,
-        repositories: &[Repository],
-        password: Option<&Password>,
-    ) -> Result<String, Failure> {
-        let dir = self.dir.to_owned();
-        let listing = tokio::task::spawn_blocking(move || folder::list(&dir));
-        let mut of_objects = listing.await.step("cannot list the backups")??;
-        of_objects.retain(|backup| backup.cluster == folder::cluster_of(state));
-        let scheduled = Schedule::of(state).ok().flatten().map(|schedule| schedule.directory);
-        let mut text = String::new();
-        for volume in Volume::all(state) {
-            let Some(last) = volume.status().last else { continue };
-            let repository = repositories.iter().find(|one| one.volume == volume.name);
-            let (label, place) = (volume.label(), &last.destination);
-            if !belongs_to(&last, self.dir, scheduled.as_deref(), &of_objects) {
-                text.extend(repository.is_none().then(|| {
-                    format!("\nnot checked: {label}, which server {} has backed up to {place}", last.server)
-                }));
-                continue;
-            }
-            // Without the password, the times of the snapshots are unknown.
-            if let Some(repository) = repository
-                && opened(repository, password)
-                    .await
-                    .ok()
-                    .is_none_or(|all| all.iter().any(|one| one.time >= last.time))
-            {
-                continue;
-            }
-            return Err(Failure::new(Code::Damaged, format!("the backups of {label} are missing"))
-                .why(format!("{}/volumes/{} lacks the one that was written at {:.0}", self.dir.display(), volume.name, last.time))
-                .fix(format!("complete the copy; or find out what removes files, such as a lifecycle rule, and run: kontiki backup create {place}")));
-        }
-        Ok(text)
-    }
-
-    /// The repositories that have a backup.
     async fn repositories(&self) -> Result<Vec<Repository>, Failure> {
-        let mut found = Vec::new();
-        for repository in Destination::new(self.dir).repositories().await? {
-            if !repository.backup_files().await?.is_empty() {
-                found.push(repository);
-            }
-        }
-        Ok(found)
+        Destination::new(self.dir).used_repositories().await
     }
 
     /// The password from the keys or from a running cluster.
@@ -202,41 +165,12 @@ impl VolumeBackups<'_> {
     }
 }
 
-/// Whether the backup of a volume was written to `dir`, or to the place of which `dir` is a copy. `of_objects` are the backups
-/// in `dir`. They tell whether it is from the schedule, and from which servers, each of which has a directory of that name.
-fn belongs_to(last: &Completed, dir: &Path, scheduled: Option<&Path>, of_objects: &[Backup]) -> bool {
-    let place = Path::new(&last.destination);
-    let is_copy = scheduled == Some(place) && of_objects.iter().any(|backup| backup.scheduled);
-    let has_server =
-        backups::is_shared(place) || of_objects.iter().any(|backup| backup.server == last.server_id);
-    (place == dir || is_copy) && has_server
-}
-
 async fn opened(repository: &Repository, password: Option<&Password>) -> Result<Vec<Snapshot>, Failure> {
     let unknown = || {
         Failure::new(Code::Permission, "the password of the volumes is unknown")
             .fix("pass the file of `kontiki backup export-keys` with --keys, or run the command on a server")
     };
     repository.snapshots(password.ok_or_else(unknown)?).await
-}
-
-/// A directory may also have the volumes of other clusters, which the password need not open.
-async fn check(
-    repository: &Repository,
-    password: Option<&Password>,
-    must_open: bool,
-) -> Result<Checked, Failure> {
-    let Err(failure) = opened(repository, password).await else { return repository.verify(password).await };
-    let checked = repository.verify(None).await?;
-    if must_open {
-        return Err(Failure::new(
-            Code::Damaged,
-            format!("cannot open the backups of the volume {}", repository.volume),
-        )
-        .why(failure.summary())
-        .fix("pass the keys of the cluster that wrote them; if these are the right ones, use another copy"));
-    }
-    Ok(checked)
 }
 
 fn described(checked: &[Checked]) -> String {
@@ -256,31 +190,4 @@ fn described(checked: &[Checked]) -> String {
 
 fn claim_of(snapshot: &Snapshot) -> String {
     ["namespace", "claim"].map(|name| backups::tag(snapshot, name).unwrap_or("-")).join("/")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_directory_and_its_copies_must_have_the_volumes_that_their_server_wrote() {
-        for (written_to, server, dir, is_scheduled, expected) in [
-            ("/b", "1", "/b", false, true),
-            ("/b", "2", "/b", true, false),
-            ("/b", "1", "s3://copy", true, true),
-            ("/b", "1", "/manual", false, false),
-            ("s3://b", "2", "s3://b", true, true),
-            ("s3://b", "2", "/copy", true, true),
-        ] {
-            let last = json!({
-                "time": Timestamp::UNIX_EPOCH, "destination": written_to, "server": "name", "serverId": server,
-                "isOnSameHost": false, "pauseMs": 0, "bytes": 0,
-            });
-            let last = json_tree::from_value(last).expect("a backup");
-            let mut backup = Backup::default();
-            (backup.server, backup.scheduled) = ("1".to_owned(), is_scheduled);
-            let found = belongs_to(&last, dir.as_ref(), Some(written_to.as_ref()), &[backup]);
-            assert_eq!(found, expected, "{written_to} {server} {dir}");
-        }
-    }
 }

@@ -1,4 +1,4 @@
-//! The part of `kontiki backup create`, `schedule` and `export-keys` that concerns the data in volumes.
+//! The part of `kontiki backup create`, `schedule` and `export-keys` that concerns the data in volumes and the pushed images.
 
 use std::path::Path;
 
@@ -12,10 +12,12 @@ use jiff::SignedDuration;
 use json_tree::{Value, json};
 use kontiki_backup::folder::Backup;
 use kontiki_backup::request::Request;
+use kontiki_backup::schedule::SavedImages;
 use kontiki_volumes::backups::{Coverage, Destination, Password, is_shared};
 
 use super::{CONFIG_MAPS, CommandOutput, PASSWORD_WAIT_MAX};
 use crate::cli::member::{Connection, Output};
+use crate::cli::table::safe;
 use crate::cli::volume;
 
 /// The volumes of a manual backup; by default those that a schedule backs up.
@@ -50,6 +52,11 @@ pub(super) fn create(
         let mut json = json!(backup);
         let mut lines =
             vec![format!("backup {name}: {objects} objects at revision {revision}, {bytes} bytes")];
+        let of_images = match inclusion.no_volumes {
+            true => Ok(SavedImages::default()),
+            false => members.backups(&Request::Images(dir.to_owned(), name.clone())).await,
+        };
+        let of_images = describe_images(of_images, &mut json, &mut lines);
         let saving = async {
             let Some(coverage) = coverage? else {
                 lines.push("the data in volumes is not included".to_owned());
@@ -68,8 +75,34 @@ pub(super) fn create(
         if saved.is_err() {
             lines.push("the objects are saved, but not the data of all volumes".to_owned());
         }
-        output.print(&json, &lines.join("\n")).and(saved)
+        output.print(&json, &lines.join("\n")).and(saved).and(of_images)
     })
+}
+
+/// An image that no node has is a fault of the cluster, which its status reports, and not one of this backup.
+fn describe_images(
+    saved: Result<SavedImages, Failure>,
+    json: &mut Value,
+    lines: &mut Vec<String>,
+) -> Result<(), Failure> {
+    let SavedImages { digests, missing } = match saved {
+        Err(failure) if failure.code() == Code::Skew as u8 => {
+            lines.push("pushed images are not included: the server is of an earlier version".to_owned());
+            return Ok(());
+        }
+        saved => saved
+            .inspect_err(|_| lines.push("the objects are saved, but not the pushed images".to_owned()))?,
+    };
+    lines.extend(match digests.len() {
+        0 => None,
+        1 => Some("1 pushed image is included".to_owned()),
+        count => Some(format!("{count} pushed images are included")),
+    });
+    lines.extend(missing.iter().map(|why| safe(&format!("! the backup lacks the pushed image {why}"))));
+    if !digests.is_empty() || !missing.is_empty() {
+        (json["images"], json["missingImages"]) = (json!(digests), json!(missing));
+    }
+    Ok(())
 }
 
 impl Inclusion {

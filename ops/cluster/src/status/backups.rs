@@ -93,7 +93,9 @@ impl Listing {
         report.lost.take_if(|lost| open.as_ref().is_none_or(|open| open.name != *lost));
         let (archives_to, archived_until, failure) = (step.archives_to, step.archived_until, step.failure);
         let last = report.last.take().or(open.clone().filter(|_| report.lost.is_none()));
-        let report = Report { archives_to, archived_until, failure, last, ..report };
+        let (images_failure, verification) = (self.backups.images_failure(), self.backups.verification());
+        let report =
+            Report { archives_to, archived_until, failure, last, images_failure, verification, ..report };
         Listed { report, is_late, open: open.map(|open| open.time) }
     }
 
@@ -134,7 +136,7 @@ impl Listed {
             return vec![server.finding(Name::BackupFailing, what, fix)];
         }
         let Some(schedule) = schedule else { return Vec::new() };
-        let (place, mut found) = (schedule.directory.display(), Vec::new());
+        let (place, mut found) = (schedule.directory.display(), self.of_images_and_verification(server));
         if let Some(failure) = unlisted {
             found.push(server.unchecked("the backups", failure.summary()));
         } else if self.is_late {
@@ -162,6 +164,27 @@ impl Listed {
             server.finding(Name::BackupOverdue, format!("{server} {delay}"), fix)
         }));
         found
+    }
+
+    fn of_images_and_verification(&self, server: &Server) -> Vec<Finding> {
+        let Report { images_failure, verification, .. } = &self.report;
+        let unsaved = images_failure.as_ref().map(|failure| {
+            let what = format!("backups of pushed images fail on {server}: {}", failure.summary());
+            server.finding(Name::BackupFailing, what, format!("correct that on {}", server.0))
+        });
+        let damaged = verification.as_ref().and_then(|own| {
+            let what = format!(
+                "the backups of {server} have failed their verification: {}",
+                own.damage()?.summary()
+            );
+            let command = format!("kontiki backup verify {}", quoted(own.directory.display()));
+            Some(server.finding(
+                Name::BackupDamaged,
+                what,
+                format!("see what to do; run {}", server.run(&command)),
+            ))
+        });
+        unsaved.into_iter().chain(damaged).collect()
     }
 
     /// Whether the recorded times alone show a delay.
@@ -195,10 +218,15 @@ impl Listed {
 pub(super) fn recommendation(reports: &[&Report], now: Timestamp) -> Option<Finding> {
     let is_scheduled = reports.iter().any(|report| report.schedule.is_some());
     let mut recent: Vec<(&Path, bool)> = Vec::new();
-    for Report { last, directory, .. } in reports {
+    for Report { last, directory, verification, .. } in reports {
+        // The schedule verifies its backups itself, and damage has a finding of its own.
+        let is_verified =
+            verification.as_ref().is_some_and(|own| own.failure.is_none() || own.damage().is_some());
         let last =
             last.as_ref().filter(|last| is_scheduled || now.duration_since(last.time) < BACKUP_AGE_MAX);
-        recent.extend(last.zip(directory.as_deref()).map(|(last, dir)| (dir, last.verified.is_some())));
+        recent.extend(
+            last.zip(directory.as_deref()).map(|(last, dir)| (dir, is_verified || last.verified.is_some())),
+        );
     }
     match recent.first() {
         // The servers name the cause.
@@ -232,7 +260,7 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH;
         let ago = |seconds: Option<i64>| seconds.map(|seconds| now - SignedDuration::from_secs(seconds));
         let every = SignedDuration::from_hours(1);
-        let schedule = Some(Schedule { directory: "/b".into(), every, keep: every });
+        let schedule = Some(Schedule { directory: "/b".into(), every, keep: every, verify_every: None });
         // The seconds for which the schedule was followed, and since the backup and the last frame.
         for (followed, backup, frame, expected) in [
             (800, None, None, None),

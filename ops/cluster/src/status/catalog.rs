@@ -119,6 +119,7 @@ catalog! {
         BackupFailing: Warning,
         BackupOverdue: Warning,
         BackupLost: Warning,
+        BackupDamaged: Warning,
         BackupDiskSpaceLow: Warning,
         BackupDiskFillingUp: Warning,
         NoRecentBackup: Info,

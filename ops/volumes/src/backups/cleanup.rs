@@ -5,11 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api_objects::ids::VolumeName;
 use command::failure::{Failure, Step as _};
 use jiff::Timestamp;
 use kontiki_backup::folder::{self, Backup};
 use kontiki_backup::schedule::{CONFIG_MAP, Schedule};
 use raft_store::{Interest, Key};
+use restore_plan::BackupKind;
 use tokio::time::Instant;
 use volume_data::jobs::{PRUNE_GRACE, Task};
 use volume_data::orders::Snapshot;
@@ -17,21 +19,15 @@ use volume_data::orders::Snapshot;
 use super::password::Password;
 use super::repository::{DELETED, Destination, Repository, SNAPSHOTS};
 use super::retention::{self, Candidate, Use};
-use super::tags::Kind;
+use super::tags::described;
 use super::{coverage, plan};
 use crate::context::{Context, Server};
 use crate::inventory::{State, VOLUMES, Volume};
 
-/// A cleanup reads the index of each repository, so there are only this many in the kept time.
-const SWEEPS_IN_KEPT_TIME: u32 = 8;
-const PAUSE_MIN: Duration = Duration::from_secs(15);
-const PAUSE_MAX: Duration = Duration::from_hours(24);
-/// A server that restarts often still cleans up.
-const FIRST_PAUSE_MAX: Duration = Duration::from_mins(30);
 const NOTE: &[u8] = b"The volume is deleted. Kontiki removes its scheduled backups after the kept time.\n";
 
 /// When this process last marked the unused data of a repository; `None` once that data is deleted too.
-type Marked = BTreeMap<String, Option<Instant>>;
+type Marked = BTreeMap<VolumeName, Option<Instant>>;
 
 /// One pass over a destination.
 struct Sweep<'a> {
@@ -65,14 +61,13 @@ pub(super) async fn run(context: &Context) {
 
 async fn follow(context: &Context, schedule: Option<Schedule>) {
     let Some(schedule) = schedule else { return std::future::pending().await };
-    let pause = (schedule.keep.unsigned_abs() / SWEEPS_IN_KEPT_TIME).clamp(PAUSE_MIN, PAUSE_MAX);
     let mut marked = Marked::new();
-    tokio::time::sleep(pause.min(FIRST_PAUSE_MAX)).await;
+    tokio::time::sleep(schedule.first_sweep_after()).await;
     loop {
         if let Err(failure) = sweep(context, &schedule, &mut marked).await {
             tracing::warn!(failure = failure.summary(), "cannot remove old backups of volumes");
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(schedule.sweep_every()).await;
     }
 }
 
@@ -99,7 +94,7 @@ async fn sweep(context: &Context, schedule: &Schedule, marked: &mut Marked) -> R
     for repository in &repositories {
         if let Err(failure) = sweep.clean(repository, marked).await {
             tracing::warn!(
-                volume = repository.volume,
+                volume = %repository.volume,
                 failure = failure.summary(),
                 "cannot remove old backups of a volume"
             );
@@ -128,7 +123,7 @@ impl Sweep<'_> {
             let written = written.get(&format!("{SNAPSHOTS}/{}", snapshot.id)).unwrap_or(&Timestamp::MAX);
             Candidate { id: snapshot.id.clone(), time: snapshot.time.max(*written) }
         };
-        let scheduled = snapshots.iter().filter(|snapshot| Kind::of(snapshot) == Kind::Scheduled);
+        let scheduled = snapshots.iter().filter(|snapshot| described(snapshot).kind == BackupKind::Scheduled);
         let forget =
             retention::expired(scheduled.map(candidate).collect(), usage, self.schedule.keep, self.horizon);
         if usage == Use::Orphaned && forget.len() == written.len() && forget.len() == snapshots.len() {
@@ -142,7 +137,7 @@ impl Sweep<'_> {
         let removed = forget.len();
         repository.execute(&self.password, Task::Prune { forget, grace: PRUNE_GRACE }).await?;
         marked.insert(name.clone(), (!is_finishing).then(Instant::now));
-        tracing::info!(volume = name, removed, "cleaned up the backups of a volume");
+        tracing::info!(volume = %name, removed, "cleaned up the backups of a volume");
         Ok(())
     }
 
@@ -173,7 +168,7 @@ impl Sweep<'_> {
     async fn remove(&self, repository: &Repository) -> Result<(), Failure> {
         if self.context.current().await?.find(VOLUMES, "", &repository.volume).is_none() {
             repository.remove().await?;
-            tracing::info!(volume = repository.volume, "removed the backups of a deleted volume");
+            tracing::info!(volume = %repository.volume, "removed the backups of a deleted volume");
         }
         Ok(())
     }

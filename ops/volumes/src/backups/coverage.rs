@@ -94,7 +94,7 @@ mod tests {
         let volume = |uid: &str, annotations: Value| {
             let name = format!("pvc-{uid}");
             let mut volume = json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"claimRef": {"uid": uid}}});
-            Place { volume: name, copy: None }.assign(&mut volume, "host");
+            Place::parse(&name).unwrap().assign(&mut volume, "host");
             volume
         };
         let used = || json!({PROVISIONED_BY: PROVISIONER, USED: "yes"});

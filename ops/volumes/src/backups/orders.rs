@@ -2,17 +2,21 @@
 
 use std::path::{Path, PathBuf};
 
+use api_objects::ids::{SnapshotId, VolumeName};
 use api_objects::volume_backups::{Completed, Status};
-use command::failure::{Code, Failure};
+use command::failure::{Code, Failure, Step as _};
 use futures::future::BoxFuture;
+use jiff::Timestamp;
+use kontiki_backup::folder::{self, Backup};
 use kontiki_backup::schedule::{is_copy, refuse_in_copy};
+use restore_plan::BackupKind;
 use runtime::Severity;
 use volume_data::orders::{BackupSource, Order, Outcome, Progress, Snapshot, Target};
 use volume_data::server::{self, Rights};
 
 use super::password::Password;
 use super::repository::{self, Destination, Repository};
-use super::tags::{Kind, tags};
+use super::tags::tags;
 use super::{coverage, plan, status};
 use crate::context::Context;
 use crate::inventory::{self, Node, State, Volume};
@@ -27,9 +31,9 @@ pub struct Source {
     /// The directory or URL.
     pub destination: PathBuf,
     /// The name of the PersistentVolume that was backed up.
-    pub volume: String,
+    pub volume: VolumeName,
     /// The id of the snapshot.
-    pub snapshot: String,
+    pub snapshot: SnapshotId,
 }
 
 /// Backs up volumes of one node at one instant, together with those that share pods with them. The snapshots of the result are
@@ -41,7 +45,7 @@ pub fn back_up<'a>(
     context: &'a Context,
     group: &'a [Volume],
     destination: &'a Path,
-    kind: Kind,
+    kind: BackupKind,
     progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<Outcome, Failure>> {
     Box::pin(async move {
@@ -82,7 +86,7 @@ fn back_up_exactly<'a>(
     context: &'a Context,
     group: &'a [Volume],
     destination: &'a Path,
-    kind: Kind,
+    kind: BackupKind,
     progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<Outcome, Failure>> {
     Box::pin(async move {
@@ -118,7 +122,10 @@ fn back_up_exactly<'a>(
         if repository::destination(&context.state()).is_none_or(|scheduled| scheduled == destination) {
             record(context, group, (destination, is_on_same_host), &outcome).await;
         }
-        if is_on_same_host && kind != Kind::Scheduled {
+        if let BackupKind::Manual(Some(of_objects)) = kind {
+            add_to_description(destination, of_objects, group, &outcome).await;
+        }
+        if is_on_same_host && kind != BackupKind::Scheduled {
             outcome.warnings.push(format!(
                 "the backup of {} is on the host of its volume, and is no protection against the loss of {node}; copy it elsewhere",
                 first.label()
@@ -132,7 +139,7 @@ fn back_up_exactly<'a>(
 pub fn snapshots<'a>(
     context: &'a Context,
     destination: &'a Path,
-    volume: &'a str,
+    volume: &'a VolumeName,
 ) -> BoxFuture<'a, Result<Vec<Snapshot>, Failure>> {
     Box::pin(async move {
         let repository = Destination::new(destination).repository(volume)?;
@@ -235,6 +242,18 @@ async fn serve(
     })
 }
 
+/// Lets a verification of the manual backup of that time miss these snapshots, also in a copy of the destination.
+async fn add_to_description(destination: &Path, of_objects: Timestamp, group: &[Volume], outcome: &Outcome) {
+    let ids = outcome.snapshots.iter().map(|snapshot| snapshot.id.clone());
+    let (dir, saved) =
+        (destination.to_owned(), Vec::from_iter(group.iter().map(|one| one.name.clone()).zip(ids)));
+    let is_it = move |backup: &Backup| !backup.scheduled && backup.time == of_objects;
+    let amending = move || folder::amend(&dir, is_it, |backup| backup.volumes.extend(saved));
+    if let Err(failure) = tokio::task::spawn_blocking(amending).await.step("it was interrupted").flatten() {
+        tracing::warn!(failure = failure.summary(), "cannot add volumes to the description of a backup");
+    }
+}
+
 async fn record(
     context: &Context,
     group: &[Volume],
@@ -253,7 +272,7 @@ async fn record(
             bytes: snapshot.bytes,
         };
         tracing::info!(
-            volume = volume.name,
+            volume = %volume.name,
             bytes = last.bytes,
             pause_ms = last.pause_ms,
             "backed up a volume"

@@ -1,11 +1,12 @@
-//! The password that opens all repositories of a cluster. It is in a Secret, which is created once and never changed.
+//! The password that opens all repositories of a cluster, and the backups of its images. It is in a Secret, which is created once and never changed.
 
-use api_objects::tree::str_at;
+use api_objects::ids::VolumeName;
 use api_objects::volume_backups::{SECRET, Status};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Code, Failure, Step as _};
 use json_tree::{Value, json};
+use kontiki_backup::images::{self, hexadecimal};
 use runtime::{Client, Resource, failure};
 use volume_data::orders::RepositoryKey;
 
@@ -66,7 +67,7 @@ impl Password {
     }
 
     /// The key of one repository.
-    pub(super) fn key(&self, volume: &str) -> RepositoryKey {
+    pub(super) fn key(&self, volume: &VolumeName) -> RepositoryKey {
         RepositoryKey::derive(&self.0, volume)
     }
 
@@ -80,11 +81,6 @@ impl Password {
     }
 
     fn of(secret: &Value) -> Option<Self> {
-        let text = String::from_utf8(STANDARD.decode(str_at(secret, "data.password")).ok()?).ok()?;
-        Some(text.trim()).filter(|text| !text.is_empty()).map(Self::new)
+        images::password(secret).map(Self)
     }
-}
-
-pub(super) fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

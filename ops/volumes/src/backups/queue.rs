@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use api_objects::ids::VolumeName;
+
 /// Backups at a time. Each holds some tens of MiB in the server.
 const RUNNING_MAX: usize = 4;
 /// A node executes two at a time.
@@ -13,7 +15,7 @@ const OF_NAMESPACE_MAX: usize = RUNNING_MAX - 1;
 /// A volume that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Due {
-    pub(super) volume: String,
+    pub(super) volume: VolumeName,
     pub(super) namespace: String,
     pub(super) hostname: String,
 }
@@ -68,7 +70,7 @@ mod tests {
         let mut queue = Queue::default();
         for volume in volumes.split(' ') {
             queue.push(Due {
-                volume: volume.into(),
+                volume: VolumeName::new(volume),
                 namespace: volume[..1].into(),
                 hostname: volume[1..].into(),
             });
@@ -77,7 +79,7 @@ mod tests {
     }
 
     fn names(volumes: impl IntoIterator<Item = Due>) -> String {
-        Vec::from_iter(volumes.into_iter().map(|due| due.volume)).join(" ")
+        Vec::from_iter(volumes.into_iter().map(|due| due.volume.to_string())).join(" ")
     }
 
     #[test]

@@ -1,19 +1,19 @@
 //! The repositories in the folder `volumes` of a directory or an object store.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api_objects::directories;
+use api_objects::ids::VolumeName;
 use bytes::Bytes;
 use command::failure::{Code, Failure, Step as _};
-use command::machine;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::files::is_url;
 use kontiki_backup::folder::failed;
 use kontiki_backup::schedule::Schedule;
-use kontiki_backup::tree::{Listed, Tree, UNFINISHED};
+use kontiki_backup::tree::{Listed, Tree, UNFINISHED, file_system};
 use rustix::fs::StatFs;
 use volume_data::jobs::Task;
 use volume_data::orders::{Outcome, Snapshot};
@@ -29,9 +29,6 @@ const FOLDER: &str = "volumes";
 pub(super) const SNAPSHOTS: &str = "snapshots";
 /// The folder of a repository with the note that its volume is deleted. restic ignores it.
 pub(super) const DELETED: &str = "deleted";
-/// Backups of volumes leave a twentieth of a file system free, and at most this. The store and the backups of its objects may be
-/// on the same disk, and the removal of old backups needs room too.
-const RESERVE_BYTES_MAX: u64 = 2 << 30;
 /// A file that is unfinished after this time belongs to a process that was killed.
 const WRITE_MAX: SignedDuration = SignedDuration::from_hours(1);
 /// The types of NFS, SMB, CIFS, SMB2, CephFS, 9P, Lustre and AFS in `statfs`. FUSE may be a local disk.
@@ -46,7 +43,7 @@ pub struct Destination(PathBuf);
 #[derive(Clone, Debug)]
 pub struct Repository {
     /// The name of the PersistentVolume.
-    pub volume: String,
+    pub volume: VolumeName,
     tree: Tree,
 }
 
@@ -75,15 +72,15 @@ impl Destination {
     /// All repositories, by the names of their volumes.
     pub async fn repositories(&self) -> Result<Vec<Repository>, Failure> {
         let names = blocking(&Tree(self.0.join(FOLDER)), Tree::folders).await?;
-        Ok(names.iter().filter_map(|name| self.repository(name).ok()).collect())
+        Ok(names.iter().filter_map(|name| self.repository(&VolumeName::new(name)).ok()).collect())
     }
 
     /// The repository of a volume.
-    pub fn repository(&self, volume: &str) -> Result<Repository, Failure> {
+    pub fn repository(&self, volume: &VolumeName) -> Result<Repository, Failure> {
         if !directories::is_name(volume) {
             return Err(Failure::new(Code::Usage, format!("{volume} is not the name of a built-in volume")));
         }
-        Ok(Repository { volume: volume.to_owned(), tree: Tree(self.0.join(FOLDER).join(volume)) })
+        Ok(Repository { volume: volume.clone(), tree: Tree(self.0.join(FOLDER).join(volume.as_str())) })
     }
 
     /// Whether its files are lost together with this host. In doubt, they are.
@@ -143,11 +140,15 @@ impl Repository {
         let verb = match task {
             Task::Init { .. } => "create",
             Task::Prune { .. } => "remove backups from",
-            Task::Snapshots | Task::Verify => "read",
+            Task::Snapshots | Task::Verify(_) => "read",
         };
         let files = Arc::new(Files { tree: self.tree.clone(), keeps_reserve: false });
         let outcome = server::run(files, &password.key(&self.volume), task, |_| {}).await;
-        outcome.step(&format!("cannot {verb} {}", self.path().display()))
+        let what = format!("cannot {verb} {}", self.path().display());
+        match outcome {
+            Err(server::Error::Damaged(why)) => Err(Failure::new(Code::Damaged, what).why(why)),
+            outcome => outcome.step(&what),
+        }
     }
 
     /// Removes all files. After an interruption, the password still opens the rest, and no backup lacks its data.
@@ -182,14 +183,11 @@ impl Storage for Files {
     }
 
     fn put(&self, path: &str, content: Bytes) -> io::Result<()> {
-        if self.keeps_reserve
-            && let Some(found) = file_system(&self.tree.0)?
-        {
-            let unit = u64::try_from(found.f_bsize).unwrap_or(0);
-            let (free, total) = (found.f_bavail.saturating_mul(unit), found.f_blocks.saturating_mul(unit));
-            check_room(content.len() as u64, free, total)?;
+        if self.keeps_reserve {
+            self.tree.put_leaving_room(path, &content)
+        } else {
+            self.tree.put(path, &content)
         }
-        self.tree.put(path, &content)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -214,55 +212,16 @@ fn remove_unfinished(tree: &Tree) -> io::Result<()> {
     tree.list(UNFINISHED)?.iter().filter(is_left).try_for_each(|file| tree.remove(&file.path))
 }
 
-/// The file system that has or would get a directory; `None` for a URL.
-fn file_system(path: &Path) -> io::Result<Option<StatFs>> {
-    if is_url(path) {
-        return Ok(None);
-    }
-    let path = machine::path(path)?;
-    Ok(Some(rustix::fs::statfs(path.ancestors().find(|folder| folder.exists()).unwrap_or(&path))?))
-}
-
-/// Some file systems report no size.
-fn check_room(bytes: u64, free: u64, total: u64) -> io::Result<()> {
-    let reserve = RESERVE_BYTES_MAX.min(total / 20);
-    if total == 0 || free >= reserve + bytes {
-        return Ok(());
-    }
-    let text = format!(
-        "the destination is full: backups of volumes leave {} MiB of its disk free",
-        reserve.div_ceil(1 << 20)
-    );
-    Err(io::Error::new(ErrorKind::StorageFull, text))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn backups_leave_a_part_of_the_disk_free() {
-        for (mebibytes, free, total, fits) in [
-            (8, 13, 100, true),
-            (8, 12, 100, false),
-            (8, 2056, 1 << 20, true),
-            (8, 2055, 1 << 20, false),
-            (8, 0, 0, true),
-        ] {
-            assert_eq!(
-                check_room(mebibytes << 20, free << 20, total << 20).is_ok(),
-                fits,
-                "{free} of {total}"
-            );
-        }
-    }
 
     #[tokio::test]
     async fn only_what_a_killed_write_has_left_and_the_files_of_restic_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let destination = Destination::new(dir.path());
-        assert!(destination.repository("../pvc-a").is_err());
-        let repository = destination.repository("pvc-a").unwrap();
+        assert!(destination.repository(&VolumeName::new("../pvc-a")).is_err());
+        let repository = destination.repository(&VolumeName::new("pvc-a")).unwrap();
         for path in ["config", "data/ab/abc", "snapshots/d", "unfinished/new", "unfinished/old", "notes"] {
             repository.tree.put(path, b"x").unwrap();
         }

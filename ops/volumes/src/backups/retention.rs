@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
+use api_objects::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::schedule::Schedule;
 
 /// A scheduled backup.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
-    pub(super) id: String,
+    pub(super) id: SnapshotId,
     /// The later of its own time and that of its file, so that a node whose clock is behind loses no backup.
     pub(super) time: Timestamp,
 }
@@ -42,7 +43,7 @@ pub(super) fn expired(
     usage: Use,
     keep: SignedDuration,
     horizon: Timestamp,
-) -> Vec<String> {
+) -> Vec<SnapshotId> {
     backups.sort_by_key(|backup| backup.time);
     let old = backups.partition_point(|backup| backup.time < horizon);
     let removed = match usage {
@@ -73,9 +74,10 @@ mod tests {
 
     /// The times of the backups that stay.
     fn kept(times: &[i64], usage: Use, horizon: i64) -> Vec<i64> {
-        let backups = times.iter().rev().map(|at| Candidate { id: at.to_string(), time: time(*at) });
+        let backups =
+            times.iter().rev().map(|at| Candidate { id: SnapshotId::new(at.to_string()), time: time(*at) });
         let expired = expired(backups.collect(), usage, KEEP, time(horizon));
-        times.iter().copied().filter(|at| !expired.contains(&at.to_string())).collect()
+        times.iter().copied().filter(|at| !expired.contains(&SnapshotId::new(at.to_string()))).collect()
     }
 
     #[test]
@@ -115,7 +117,12 @@ mod tests {
 
     #[test]
     fn a_clock_that_jumps_ahead_does_not_move_the_horizon() {
-        let schedule = Schedule { directory: "/b".into(), every: SignedDuration::from_secs(10), keep: KEEP };
+        let schedule = Schedule {
+            directory: "/b".into(),
+            every: SignedDuration::from_secs(10),
+            keep: KEEP,
+            verify_every: None,
+        };
         let horizon = |objects: &[i64], now| {
             horizon(&schedule, objects.iter().copied().map(time).collect(), time(now))
                 .map(Timestamp::as_second)

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::copies::Place;
+use api_objects::ids::VolumeName;
 use api_objects::volume_backups::Status;
 use apiserver::SETTINGS_NAME;
 use futures::StreamExt as _;
@@ -16,12 +17,12 @@ use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
 use kontiki_backup::schedule::CONFIG_MAP;
 use raft_store::{Change, Interest, Key};
+use restore_plan::BackupKind;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::plan::{self, Past};
 use super::queue::{Due, Queue};
-use super::tags::Kind;
 use super::{coverage, orders, repository, status};
 use crate::context::Context;
 use crate::inventory::{self, CLAIMS, Node, State, VOLUMES, Volume};
@@ -38,12 +39,12 @@ struct Scheduler<'a> {
     context: &'a Context,
     destination: Option<PathBuf>,
     setting: String,
-    volumes: BTreeMap<String, Tracked>,
-    timers: BTreeSet<(Instant, String)>,
+    volumes: BTreeMap<VolumeName, Tracked>,
+    timers: BTreeSet<(Instant, VolumeName)>,
     queue: Queue,
     /// By the volume that was due.
-    running: BTreeMap<String, Running>,
-    work: FuturesUnordered<BoxFuture<'a, (String, Ending)>>,
+    running: BTreeMap<VolumeName, Running>,
+    work: FuturesUnordered<BoxFuture<'a, (VolumeName, Ending)>>,
 }
 
 /// What this process knows about a volume. It has a timer, is queued, is in a running group, or needs nothing.
@@ -138,7 +139,7 @@ impl Scheduler<'_> {
             }
         }
         (self.destination, self.setting) = (destination, coverage::setting(&state));
-        let stored = state.list(VOLUMES, None, None).map(|entry| entry.object.key.name.to_string());
+        let stored = state.list(VOLUMES, None, None).map(|entry| VolumeName::new(&*entry.object.key.name));
         for name in stored.chain(self.volumes.keys().cloned()).collect::<BTreeSet<_>>() {
             self.set_timer(&state, &name, Duration::ZERO);
         }
@@ -148,10 +149,10 @@ impl Scheduler<'_> {
         let state = self.context.state();
         for change in changes {
             let name = match &*change.key().resource {
-                VOLUMES => Some(change.key().name.to_string()),
+                VOLUMES => Some(VolumeName::new(&*change.key().name)),
                 _ => state
                     .decode(&change.entry)
-                    .and_then(|claim| Some(claim["spec"]["volumeName"].as_str()?.to_owned())),
+                    .and_then(|claim| claim["spec"]["volumeName"].as_str().map(VolumeName::new)),
             };
             if let Some(name) = name {
                 self.set_timer(&state, &name, Duration::ZERO);
@@ -172,7 +173,7 @@ impl Scheduler<'_> {
         }
     }
 
-    fn on_end(&mut self, name: &str, ending: &Ending) {
+    fn on_end(&mut self, name: &VolumeName, ending: &Ending) {
         let Some(Running { group, began, cancel, .. }) = self.running.remove(name) else { return };
         let state = self.context.state();
         for volume in group {
@@ -194,14 +195,14 @@ impl Scheduler<'_> {
     }
 
     /// Sets the timer of a volume to its next need, and at least to a time. Cancels a backup whose data is being replaced.
-    fn set_timer(&mut self, state: &State, name: &str, at_least: Duration) {
+    fn set_timer(&mut self, state: &State, name: &VolumeName, at_least: Duration) {
         let volume = Volume::read(state, name);
         if let Some(volume) = &volume {
-            self.volumes.entry(name.to_owned()).or_default().note_copy(volume);
+            self.volumes.entry(name.clone()).or_default().note_copy(volume);
         }
         let earlier = self.volumes.get_mut(name).and_then(|tracked| tracked.timer.take());
         if let Some(at) = earlier {
-            self.timers.remove(&(at, name.to_owned()));
+            self.timers.remove(&(at, name.clone()));
         }
         if let Some((running, before)) = self.running_with(name) {
             if volume.is_none_or(|now| now.is_locked() || now.place != before.place) {
@@ -223,14 +224,14 @@ impl Scheduler<'_> {
         };
         // Frequent changes must not postpone it for ever.
         let at = earlier.into_iter().fold(Instant::now() + wait, Instant::min);
-        self.volumes.entry(name.to_owned()).or_default().timer = Some(at);
-        self.timers.insert((at, name.to_owned()));
+        self.volumes.entry(name.clone()).or_default().timer = Some(at);
+        self.timers.insert((at, name.clone()));
     }
 
-    fn running_with(&self, name: &str) -> Option<(&Running, &Volume)> {
+    fn running_with(&self, name: &VolumeName) -> Option<(&Running, &Volume)> {
         self.running
             .values()
-            .find_map(|one| Some((one, one.group.iter().find(|volume| volume.name == name)?)))
+            .find_map(|one| Some((one, one.group.iter().find(|volume| volume.name == *name)?)))
     }
 
     fn need(&self, state: &State, volume: &Volume) -> Option<Need> {
@@ -320,7 +321,8 @@ impl Tracked {
 async fn execute(context: &Context, need: Need, group: Vec<Volume>, destination: Option<PathBuf>) -> Ending {
     let (failure, ending) = match (need, destination) {
         (Need::Backup(_), Some(destination)) => {
-            let Err(failure) = orders::back_up(context, &group, &destination, Kind::Scheduled, &|_| {}).await
+            let Err(failure) =
+                orders::back_up(context, &group, &destination, BackupKind::Scheduled, &|_| {}).await
             else {
                 return Ending::Completed;
             };

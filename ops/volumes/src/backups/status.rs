@@ -18,7 +18,7 @@ const TEXT_BYTES_MAX: usize = 600;
 pub(super) async fn write(context: &Context, volume: &Volume, change: &(dyn Fn(Status) -> Status + Sync)) {
     if let Err(failure) = attempt(context, volume, change).await {
         tracing::warn!(
-            volume = volume.name,
+            volume = %volume.name,
             failure = failure.summary(),
             "cannot record the status of backups"
         );

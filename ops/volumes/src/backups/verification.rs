@@ -2,13 +2,15 @@
 
 use std::io::{self, ErrorKind};
 
+use api_objects::ids::VolumeName;
 use aws_lc_rs::digest::{SHA256, digest};
 use command::failure::{Code, Failure};
+use kontiki_backup::images::hexadecimal;
 use kontiki_backup::tree::Tree;
 use serde::Serialize;
-use volume_data::jobs::Task;
+use volume_data::jobs::{Share, Task};
 
-use super::password::{Password, hexadecimal};
+use super::password::Password;
 use super::repository::{Repository, SNAPSHOTS};
 
 /// What a verification has found whole.
@@ -16,7 +18,7 @@ use super::repository::{Repository, SNAPSHOTS};
 #[serde(rename_all = "camelCase")]
 pub struct Checked {
     /// The name of the PersistentVolume.
-    pub volume: String,
+    pub volume: VolumeName,
     /// The number of its backups.
     pub backups: usize,
     /// Whether the backups were decrypted and have all their data. Otherwise only the files that exist were compared with
@@ -25,15 +27,21 @@ pub struct Checked {
 }
 
 impl Repository {
-    /// Reads all data. Without a password, a missing file is not noticed.
-    pub async fn verify(&self, password: Option<&Password>) -> Result<Checked, Failure> {
+    /// Reads a share of the data. Without a password, a missing file is not noticed.
+    pub async fn verify(&self, password: Option<&Password>, share: Share) -> Result<Checked, Failure> {
         let backups = self.backup_files().await?.len();
         let damage = match password {
-            Some(password) => {
-                let keys = self.with_tree(|tree| damage(tree, &["keys"])).await?;
-                keys.or(self.execute(password, Task::Verify).await.err().map(|failure| failure.summary()))
+            Some(password) => match self.with_tree(|tree| damage(tree, &["keys"], Share::ALL)).await? {
+                None => match self.execute(password, Task::Verify(share)).await {
+                    // A destination that does not answer is not damaged.
+                    Err(failure) if failure.code() != Code::Damaged as u8 => return Err(failure),
+                    verified => verified.err().map(|failure| failure.summary()),
+                },
+                of_keys => of_keys,
+            },
+            None => {
+                self.with_tree(move |tree| damage(tree, &["keys", SNAPSHOTS, "index", "data"], share)).await?
             }
-            None => self.with_tree(|tree| damage(tree, &["keys", SNAPSHOTS, "index", "data"])).await?,
         };
         match damage {
             None => Ok(Checked { volume: self.volume.clone(), backups, is_decrypted: password.is_some() }),
@@ -45,13 +53,15 @@ impl Repository {
 }
 
 /// The first file whose name is not its checksum, or what restic needs to open the backups.
-fn damage(tree: &Tree, folders: &[&str]) -> io::Result<Option<String>> {
+fn damage(tree: &Tree, folders: &[&str], share: Share) -> io::Result<Option<String>> {
     for folder in folders {
         for file in tree.list(folder)? {
             let name = file.path.rsplit('/').next().unwrap_or_default();
             let is_id = name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+            let is_due =
+                is_id && u32::from_str_radix(&name[..8], 16).is_ok_and(|id| id % share.of == share.number);
             // A server may have removed it meanwhile.
-            let content = if is_id { read(tree, &file.path)? } else { None };
+            let content = if is_due { read(tree, &file.path)? } else { None };
             if content.is_some_and(|content| hexadecimal(digest(&SHA256, &content).as_ref()) != name) {
                 return Ok(Some(format!("{} has a wrong checksum", file.path)));
             }
@@ -77,16 +87,16 @@ mod tests {
     #[tokio::test]
     async fn a_changed_file_is_found_without_the_password() {
         let dir = tempfile::tempdir().unwrap();
-        let repository = Destination::new(dir.path()).repository("pvc-a").unwrap();
+        let repository = Destination::new(dir.path()).repository(&VolumeName::new("pvc-a")).unwrap();
         let (tree, id) = (Tree(repository.path().to_owned()), hexadecimal(digest(&SHA256, b"x").as_ref()));
         for path in
             ["config".to_owned(), format!("keys/{id}"), format!("snapshots/{id}"), format!("data/2d/{id}")]
         {
             tree.put(&path, b"x").unwrap();
         }
-        let checked = Checked { volume: "pvc-a".to_owned(), backups: 1, is_decrypted: false };
-        assert_eq!(repository.verify(None).await.unwrap(), checked);
-        let why = async || repository.verify(None).await.unwrap_err().summary();
+        let checked = Checked { volume: VolumeName::new("pvc-a"), backups: 1, is_decrypted: false };
+        assert_eq!(repository.verify(None, Share::ALL).await.unwrap(), checked);
+        let why = async || repository.verify(None, Share::ALL).await.unwrap_err().summary();
         tree.remove("config").unwrap();
         assert!(why().await.ends_with("the file config or the key is missing"));
         tree.put(&format!("data/2d/{id}"), b"y").unwrap();

@@ -20,7 +20,7 @@ pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
     let nodes = sources.nodes().await?;
     let ready = nodes.iter().filter(|node| condition(&node.status, "Ready")["status"] == "True");
     let ready = BTreeSet::from_iter(ready.map(|node| node.metadata.name.as_str()));
-    let finding = |Record { image, .. }| {
+    let finding = |Record { image, backup, .. }| {
         let Image { namespace, name, nodes: keepers, pushed, .. } = &image;
         let (place, flag) = match namespace.as_str() {
             "" => ("for all namespaces".to_owned(), "--all-namespaces".to_owned()),
@@ -33,8 +33,14 @@ pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
                     .map(|nodes| format!("; it was on {nodes}"))
                     .unwrap_or_default();
                 let what = format!("no Ready node has the pushed image {name} {place}{last}");
-                let fix =
+                let again =
                     format!("start one of its nodes, or push it again: kontiki image push {flag} IMAGE");
+                let fix = match backup {
+                    Some(_) => format!(
+                        "a server restores it from its backup, and logs why that fails; otherwise {again}"
+                    ),
+                    None => again,
+                };
                 Some(Finding::new(Name::ImageLost, subject, what, fix))
             }
             [only] if nodes.len() >= COPIES && has_lasted(Some(*pushed), GRACE, sources.now()) => {

@@ -1,0 +1,258 @@
+//! Checks that a destination has all that the restore of one backup needs: the data of its volumes, and its pushed images.
+//! `kontiki backup verify` and the schedule share this.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use api_objects::images::{Blob, Record};
+use api_objects::volume_backups::Completed;
+use command::failure::{Code, Failure, Step as _};
+use kontiki_backup::folder::{self, Backup};
+use kontiki_backup::images::{self, ImageBackups, ImageKey};
+use kontiki_backup::schedule::Schedule;
+use volume_data::jobs::Share;
+
+use super::password::Password;
+use super::repository::{Destination, Repository, is_shared};
+use super::verification::Checked;
+use crate::inventory::{State, VOLUMES, Volume};
+
+/// One verification.
+pub struct Verifier<'a> {
+    /// The directory or URL.
+    pub dir: &'a Path,
+    /// A backup in it.
+    pub backup: &'a Backup,
+    /// The last state of that backup.
+    pub state: &'a State,
+    /// Without it, only checksums are compared.
+    pub password: Option<&'a Password>,
+    /// Whether the password is known to be that of the backup's cluster.
+    pub is_own_password: bool,
+    /// The part of the data that is read.
+    pub share: Share,
+}
+
+/// What [`Verifier::check_complete`] has found.
+#[derive(Debug, Default)]
+pub struct Completeness {
+    /// The number of pushed images that are whole.
+    pub images: usize,
+    /// What is in another place, or in no backup.
+    pub unchecked: Vec<String>,
+}
+
+impl Destination {
+    /// The repositories that have a backup.
+    pub async fn used_repositories(&self) -> Result<Vec<Repository>, Failure> {
+        let mut found = Vec::new();
+        for repository in self.repositories().await? {
+            if !repository.backup_files().await?.is_empty() {
+                found.push(repository);
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Verifier<'_> {
+    /// Reads one repository. A directory may also have the volumes of other clusters, which the password need not open.
+    pub async fn check(&self, repository: &Repository) -> Result<Checked, Failure> {
+        let Some(password) = self.password else { return repository.verify(None, self.share).await };
+        let failure = match repository.verify(Some(password), self.share).await {
+            Err(failure) if failure.code() == Code::Damaged as u8 => failure,
+            other => return other,
+        };
+        let Err(refusal) = repository.snapshots(password).await else { return Err(failure) };
+        let checked = repository.verify(None, self.share).await?;
+        if self.is_own_password && self.state.find(VOLUMES, "", &repository.volume).is_some() {
+            return Err(Failure::new(
+                Code::Damaged,
+                format!("cannot open the backups of the volume {}", repository.volume),
+            )
+            .why(refusal.summary())
+            .fix(
+                "pass the keys of the cluster that wrote them; if these are the right ones, use another copy",
+            ));
+        }
+        Ok(checked)
+    }
+
+    /// Fails if a backup of a volume or an image belongs here and is missing. `repositories` are those that have a backup.
+    pub async fn check_complete(&self, repositories: &[Repository]) -> Result<Completeness, Failure> {
+        let dir = self.dir.to_owned();
+        let listing = tokio::task::spawn_blocking(move || folder::list(&dir));
+        let mut of_objects = listing.await.step("cannot list the backups")??;
+        of_objects.retain(|backup| backup.cluster == self.backup.cluster);
+        let scheduled = Schedule::of(self.state).ok().flatten().map(|schedule| schedule.directory);
+        let origin = Origin { dir: self.dir, scheduled, of_objects };
+        let mut found = Completeness::default();
+        for volume in Volume::all(self.state) {
+            let repository = repositories.iter().find(|one| one.volume == volume.name);
+            self.check_volume(&volume, repository, &origin, &mut found).await?;
+        }
+        self.check_images(&origin, &mut found).await.map(|()| found)
+    }
+
+    async fn check_volume(
+        &self,
+        volume: &Volume,
+        repository: Option<&Repository>,
+        origin: &Origin<'_>,
+        found: &mut Completeness,
+    ) -> Result<(), Failure> {
+        let (label, folder) = (volume.label(), format!("{}/volumes/{}", self.dir.display(), volume.name));
+        let missing = |why: String| {
+            Failure::new(Code::Damaged, format!("the backups of {label} are missing")).why(why).fix(COMPLETE)
+        };
+        if let Some(id) = self.backup.volumes.get(&volume.name) {
+            let files = match repository {
+                Some(repository) => repository.backup_files().await?,
+                None => Vec::new(),
+            };
+            if !files.iter().any(|file| file.path.ends_with(id.as_str())) {
+                return Err(missing(format!(
+                    "{folder} lacks the snapshot {id:.8}, which is a part of this backup"
+                )));
+            }
+        }
+        let Some(last) = volume.status().last else { return Ok(()) };
+        if !origin.has_volume(&last) {
+            let note =
+                || format!("{label}, which server {} has backed up to {}", last.server, last.destination);
+            found.unchecked.extend(repository.is_none().then(note));
+            return Ok(());
+        }
+        // Without the password, the times of the snapshots are unknown.
+        let is_there = match repository.zip(self.password) {
+            Some((repository, password)) => repository
+                .snapshots(password)
+                .await
+                .ok()
+                .is_none_or(|all| all.iter().any(|one| one.time >= last.time)),
+            None => repository.is_some(),
+        };
+        if is_there {
+            Ok(())
+        } else {
+            Err(missing(format!("{folder} lacks the one that was written at {:.0}", last.time)))
+        }
+    }
+
+    async fn check_images(&self, origin: &Origin<'_>, found: &mut Completeness) -> Result<(), Failure> {
+        let records = images::all_records(self.state, &|object| self.state.open(object));
+        let Some(password) = self.password.filter(|_| !records.is_empty()) else {
+            found
+                .unchecked
+                .extend(records.first().map(|_| "the pushed images, which need --keys".to_owned()));
+            return Ok(());
+        };
+        let backups = ImageBackups::new(self.dir, ImageKey::derive(password.text()));
+        let is_expected = |record: &Record| {
+            self.backup.images.contains(&record.image.digest)
+                || (self.backup.scheduled
+                    && record.backup.as_deref().is_some_and(|place| origin.is_copy_of(place)))
+        };
+        let (own, mut blobs) = (backups.clone(), BTreeSet::new());
+        let stored =
+            tokio::task::spawn_blocking(move || own.stored()).await.step("cannot list the images")??;
+        for record in records {
+            if stored.has_image(&record) {
+                found.images += 1;
+                blobs.extend(record.blobs.into_iter().filter(|blob| is_in_share(blob, self.share)));
+            } else if is_expected(&record) {
+                return Err(Failure::new(
+                    Code::Damaged,
+                    format!("the backup of the pushed image {} is missing", record.label()),
+                )
+                .why(format!("{} lacks some of its blobs", backups.folder().display()))
+                .fix(COMPLETE));
+            } else {
+                found
+                    .unchecked
+                    .push(format!("the pushed image {}, which is not in this backup", record.label()));
+            }
+        }
+        for blob in blobs {
+            let backups = backups.clone();
+            tokio::task::spawn_blocking(move || backups.verify(&blob))
+                .await
+                .step("cannot read an image")??;
+        }
+        Ok(())
+    }
+}
+
+const COMPLETE: &str = "complete the copy; or find out what removes files, such as a lifecycle rule, and run `kontiki backup create` for that place";
+
+/// Tells which destination a directory is, or is a copy of.
+struct Origin<'a> {
+    dir: &'a Path,
+    /// The destination of the schedule.
+    scheduled: Option<PathBuf>,
+    /// The backups in `dir`. They tell whether it is from the schedule, and from which servers.
+    of_objects: Vec<Backup>,
+}
+
+impl Origin<'_> {
+    fn is_copy_of(&self, place: &Path) -> bool {
+        place == self.dir
+            || (self.scheduled.as_deref() == Some(place)
+                && self.of_objects.iter().any(|backup| backup.scheduled))
+    }
+
+    /// Each server has a directory of the same name, and only one of them has a volume. A record of an earlier version does not
+    /// say which, and counts again after the next backup.
+    fn has_volume(&self, last: &Completed) -> bool {
+        let place = Path::new(&last.destination);
+        let has_server = self.of_objects.iter().any(|backup| backup.server == last.server_id);
+        self.is_copy_of(place) && (is_shared(place) || has_server)
+    }
+}
+
+fn is_in_share(blob: &Blob, Share { number, of }: Share) -> bool {
+    let end = blob.digest.get(blob.digest.len().saturating_sub(8)..).unwrap_or_default();
+    u32::from_str_radix(end, 16).map_or(true, |end| end % of == number)
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+    use json_tree::json;
+
+    use super::*;
+
+    #[test]
+    fn a_directory_and_its_copies_must_have_the_volumes_that_their_server_wrote() {
+        for (written_to, server, dir, is_scheduled, expected) in [
+            ("/b", "1", "/b", false, true),
+            ("/b", "2", "/b", true, false),
+            ("/b", "1", "s3://copy", true, true),
+            ("/b", "1", "/manual", false, false),
+            ("s3://b", "2", "s3://b", true, true),
+            ("s3://b", "2", "/copy", true, true),
+        ] {
+            let last = json!({
+                "time": Timestamp::UNIX_EPOCH, "destination": written_to, "server": "name", "serverId": server,
+                "isOnSameHost": false, "pauseMs": 0, "bytes": 0,
+            });
+            let last = json_tree::from_value(last).expect("a backup");
+            let mut backup = Backup::default();
+            (backup.server, backup.scheduled) = ("1".to_owned(), is_scheduled);
+            let origin =
+                Origin { dir: dir.as_ref(), scheduled: Some(written_to.into()), of_objects: vec![backup] };
+            assert_eq!(origin.has_volume(&last), expected, "{written_to} {server} {dir}");
+        }
+    }
+
+    #[test]
+    fn each_blob_is_in_one_share() {
+        for end in ["00000000", "0000000b", "ffffffff"] {
+            let blob = Blob { digest: format!("sha256:{end:0>64}"), size: 1 };
+            assert_eq!(
+                (0..7).filter(|number| is_in_share(&blob, Share { number: *number, of: 7 })).count(),
+                1
+            );
+        }
+    }
+}
