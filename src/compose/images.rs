@@ -13,7 +13,7 @@ use super::prepared::Prepared;
 
 /// Serves the endpoints until `stop`. It precedes the listeners, so that no node takes this server for one without them.
 pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &CancellationToken) {
-    let Prepared { api, config, cluster, keys: Some((keys, _)), .. } = prepared else { return };
+    let Prepared { api, backups, config, cluster, keys: Some((keys, _)), .. } = prepared else { return };
     if config.features.is_none() {
         return;
     }
@@ -32,6 +32,10 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &Cancell
     let server =
         Cluster { store: keys.store.clone(), keyring: keys.keyring.clone(), api: api.clone(), client };
     let distribution = Distribution::start(server, Resolver::new(sources.ok(), proxies));
+    distribution.serve_manual_backups(backups);
+    let (own, backups, dir) = (distribution.clone(), backups.clone(), keys.dir.clone());
+    let saving = retrying("image-backups", move || own.clone().keep_backups(backups.clone(), dir.clone()));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(saving).map(drop));
     let keeping = retrying("image-copies", move || distribution.clone().keep_copies());
     tasks.spawn(stop.clone().run_until_cancelled_owned(keeping).map(drop));
 }

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use api_objects::images::{PUSHED, Record};
 use api_objects::tree::str_at;
 use jiff::Timestamp;
 use json_tree::Value;
 use mvcc::{Key, Object};
 
 use crate::selection::DERIVED;
-use crate::state::{ACCOUNTS, CONFIG_MAPS, CRON_JOBS, JOBS, LEASES, NODES, PODS, SECRETS, State, controller};
+use crate::state::{ACCOUNTS, CRON_JOBS, JOBS, LEASES, NODES, PODS, SECRETS, State, controller};
 use crate::{
     Decision, Draft, Obstacle, Plan, Planner, Request, Warning, Way, credentials, permissions, records, runs,
     versions,
@@ -93,13 +92,10 @@ pub fn revived(then: State<'_>, later: State<'_>) -> Vec<Warning> {
     let resources = then.view.resources().chain(later.view.resources()).filter(|resource| is_known(resource));
     let objects =
         resources.flat_map(|resource| then.objects(resource, None).chain(later.objects(resource, None)));
-    let maps = [then, later].into_iter().flat_map(|state| state.objects(CONFIG_MAPS, Some("kube-system")));
-    let objects = objects.chain(maps.filter(|map| map.key.name.starts_with(PUSHED)));
     let keys: BTreeSet<&Key> = objects.map(|object| &object.key).collect();
     let warning = |key: &Key| {
         let (restored, last) = (then.get(key), later.get(key));
         let text = match &restored {
-            _ if &*key.resource == CONFIG_MAPS => lost_image(restored.as_ref(), last.as_ref())?,
             _ if permissions::concerns(&key.resource) => {
                 permissions::loosening(&key.resource, restored.as_ref(), last.as_ref())?
             }
@@ -112,20 +108,6 @@ pub fn revived(then: State<'_>, later: State<'_>) -> Vec<Warning> {
         Some(Warning { key: key.clone(), text: place + &text })
     };
     keys.into_iter().filter(|key| then.object(key) != later.object(key)).filter_map(warning).collect()
-}
-
-/// Nodes keep only the pushed images whose records name them.
-fn lost_image(restored: Option<&Value>, later: Option<&Value>) -> Option<String> {
-    let [restored, later] = [restored, later].map(|map| Some(Record::of(map?)?.image));
-    let [then, now] =
-        [&restored, &later].map(|image| image.as_ref().map(|image| (&image.digest, &image.nodes)));
-    let image = later.as_ref().or(restored.as_ref()).filter(|_| then != now)?;
-    let owner = if image.namespace.is_empty() { "all namespaces" } else { image.namespace.as_str() };
-    Some(format!(
-        "is the record of the image {} for {owner}, which was pushed, moved or removed later, so the nodes may lose it or \
-         lack it; push it again if pods need it",
-        image.name
-    ))
 }
 
 /// `later` is the same object in the later state, unless it was deleted.

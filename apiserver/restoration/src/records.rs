@@ -25,7 +25,7 @@ pub fn is_of_servers(key: &Key) -> bool {
             CONFIG_MAPS => {
                 key.name.strip_prefix("kontiki-").is_some_and(|name| MAPS.contains(&name))
                     || is_operation(key)
-                    // The nodes no longer have the blobs that an earlier version names.
+                    // An earlier version names nodes that may lack its blobs. The crate `restore-plan` decides about images.
                     || key.name.starts_with(images::PUSHED)
             }
             SECRETS => {

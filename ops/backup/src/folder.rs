@@ -1,9 +1,11 @@
 //! A directory of backups. Each has the files `NAME.snapshot`, `NAME.json`, which is written last, and perhaps `NAME.archive`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
+use api_objects::ids::{SnapshotId, VolumeName};
 use command::failure::{Code, Failure};
 use jiff::Timestamp;
 use raft_store::backup::{Frame, Frozen};
@@ -45,6 +47,12 @@ pub struct Backup {
     /// Earlier versions write none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<Lineage>,
+    /// The volumes that `kontiki backup create` has saved with it. Its state was recorded before, and does not name their backups.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<VolumeName, SnapshotId>,
+    /// The same for the digests of pushed images.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub images: BTreeSet<String>,
 }
 
 /// The history that a backup belongs to. Within one history, a revision always means the same state.
@@ -145,6 +153,19 @@ pub fn list(dir: &Path) -> Result<Vec<Backup>, Failure> {
     Ok(backups)
 }
 
+/// Changes the description of a backup, if it exists. Several tasks of a server add to one description.
+pub fn amend(
+    dir: &Path,
+    is_it: impl Fn(&Backup) -> bool,
+    change: impl FnOnce(&mut Backup),
+) -> Result<(), Failure> {
+    static AMENDING: Mutex<()> = Mutex::new(());
+    let _held = AMENDING.lock().unwrap_or_else(PoisonError::into_inner);
+    let Some(mut backup) = list(dir)?.into_iter().find(is_it) else { return Ok(()) };
+    change(&mut backup);
+    backup.save()
+}
+
 /// The backups of a cluster in a directory to which it is about to write. The directory may not exist yet, and the credentials
 /// for a bucket may allow nothing but writes.
 pub(crate) fn existing(dir: &Path, cluster: &str) -> Result<Vec<Backup>, Failure> {
@@ -183,6 +204,8 @@ impl Backup {
             scheduled: false,
             verified: None,
             history: Some(history),
+            volumes: BTreeMap::new(),
+            images: BTreeSet::new(),
         })
     }
 

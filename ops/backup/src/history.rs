@@ -15,7 +15,7 @@ use std::path::Path;
 use command::failure::{Code, Failure};
 use jiff::Timestamp;
 use raft_store::{Revision, Store};
-use serde::{Deserialize, Serialize};
+use restore_plan::NamedBackup;
 
 use crate::folder::{self, ArchivePosition, Backup, Lineage, LoadedState};
 use crate::moment::Moment;
@@ -34,18 +34,6 @@ pub struct Member {
     pub(crate) identity: String,
     pub(crate) server: String,
     pub(crate) revision: u64,
-}
-
-/// The time that a backup covers which the user has chosen by its name. All backups of a volume are in one repository, so this
-/// decides which of them count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct NamedBackup {
-    /// The time of its last state.
-    pub end: Timestamp,
-    /// A manual backup saves its volumes after `end`, and before the next manual backup begins at this time. For a scheduled
-    /// one, it is `end`.
-    pub manual_until: Timestamp,
 }
 
 /// The backups of one history, in the order of their revisions. It has at least one.
@@ -73,6 +61,16 @@ impl Member {
 /// Loads a state for a running server, or for a new cluster. `from` is a directory, or the description of one backup. Also
 /// returns the highest revision at which a backup in the directory begins.
 pub fn load(from: &Path, member: Option<&Member>, at: Moment) -> Result<(LoadedState, Revision), Failure> {
+    let (backup, _, highest) = locate(from, member, at)?;
+    Ok((backup.load(at)?, highest))
+}
+
+/// The backup that [`load`] reads, and how far it leads.
+pub(crate) fn locate(
+    from: &Path,
+    member: Option<&Member>,
+    at: Moment,
+) -> Result<(Backup, ArchivePosition, Revision), Failure> {
     let dir = directory_of(from);
     let is_one = dir != from;
     let (mut backups, shown) = (folder::list(dir)?, dir.display());
@@ -83,14 +81,14 @@ pub fn load(from: &Path, member: Option<&Member>, at: Moment) -> Result<(LoadedS
         return Err(Failure::new(Code::Conflict, format!("{shown} has backups of several clusters"))
             .fix("copy those of one to another directory, or name one backup with --from DIR/NAME.json"));
     }
-    let (backup, _) = find(&backups, member, at, &Backup::reach)?.ok_or_else(|| {
+    let (backup, reach) = find(&backups, member, at, &Backup::reach)?.ok_or_else(|| {
         Failure::new(
             Code::NotFound,
             format!("no backup of this cluster in {} has that state", from.display()),
         )
         .fix(format!("see what they cover: kontiki backup list {shown}"))
     })?;
-    Ok((backup.load(at)?, highest))
+    Ok((backup.clone(), reach, highest))
 }
 
 /// The backup that `from` names; `None` if that is a directory.
@@ -110,7 +108,7 @@ pub fn named(from: &Path) -> Result<Option<NamedBackup>, Failure> {
 }
 
 /// The directory of the backups, also if `from` names one of them.
-pub(crate) fn directory_of(from: &Path) -> &Path {
+pub fn directory_of(from: &Path) -> &Path {
     let is_one = from.extension().is_some_and(|end| end == "json")
         && !command::machine::path(from).is_ok_and(|from| from.is_dir());
     from.parent().filter(|_| is_one).unwrap_or(from)

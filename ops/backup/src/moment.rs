@@ -5,6 +5,7 @@ use std::str::FromStr;
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
 use jiff::{Span, SpanRelativeTo, Timestamp, Zoned};
+use restore_plan::NamedBackup;
 use serde::{Deserialize, Serialize};
 
 /// Times without their zone, as `date` prints them in the locales C, en_US and en_GB, and as git, nginx and Redis log them.
@@ -42,6 +43,16 @@ impl FromStr for Moment {
 }
 
 impl Moment {
+    /// The moment for the data of volumes, given when the chosen state of the objects was recorded.
+    pub fn for_plan(self, recorded: Timestamp, named: Option<NamedBackup>) -> restore_plan::Moment {
+        let (at, revision) = match self {
+            Self::Latest => (None, None),
+            Self::Time(time) => (Some(time), None),
+            Self::Revision(revision) => (Some(recorded), Some(revision).filter(|_| named.is_none())),
+        };
+        restore_plan::Moment { at, revision, named }
+    }
+
     fn parse(text: &str, now: &Zoned) -> Option<Self> {
         let text = text.trim();
         let lower = text.to_lowercase();

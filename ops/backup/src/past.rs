@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use api_objects::images::PUSHED;
 use jiff::Timestamp;
 use raft_store::past::{FLEETING, Reader, Scope};
 use raft_store::{Entry, Key, Revision, Store, View};
@@ -45,7 +46,13 @@ fn read<T>(store: &Store, work: impl FnOnce(&mut Reader) -> io::Result<T>) -> Op
         .ok()
 }
 
-/// The objects of a namespace and those outside namespaces at a revision, and its time. `None` if the history lacks it.
+/// The last revision up to a time. `None` if the history begins later.
+pub(crate) fn revision_at(store: &Store, time: Timestamp) -> io::Result<Option<Revision>> {
+    store.past().reader().revision_at("namespaces", time.as_microsecond())
+}
+
+/// The objects of a namespace, those outside namespaces and the records of images at a revision, and its time. `None` if the
+/// history lacks it.
 pub(crate) fn state_at(
     store: &Store,
     namespace: &str,
@@ -62,7 +69,9 @@ pub(crate) fn state_at(
         let key = &record.key;
         if record.revision <= revision {
             time_us = record.time_us;
-        } else if ["", namespace].contains(&&*key.namespace) && !FLEETING.contains(&&*key.resource) {
+        } else if (["", namespace].contains(&&*key.namespace) || key.name.starts_with(PUSHED))
+            && !FLEETING.contains(&&*key.resource)
+        {
             changed.insert((key.resource.clone(), key.namespace.clone()));
         }
         Ok(record.revision > revision)

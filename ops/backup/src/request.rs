@@ -5,21 +5,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use access::seal::Keyring;
-use command::failure::{Code, Failure, Step as _};
+use api_objects::images::Record;
+use command::failure::{Code, Failure};
 use command::machine;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use raft_store::{Revision, Store, View};
+use raft_store::{Store, View};
+use restore_plan::{NamedBackup, Part};
 use serde::{Deserialize, Serialize};
 
 use crate::batches::{self, WrittenKeys};
+use crate::earlier::Earlier;
 use crate::folder::{self, Backup, LoadedState};
-use crate::history::{self, Member, NamedBackup};
+use crate::history::{self, Member};
+use crate::images::{self, ImageKey};
 use crate::moment::Moment;
-use crate::schedule::{Backups, Schedule, Step};
+use crate::schedule::{Backups, SavedImages, Schedule, Step, Verification};
 pub use crate::selection::open;
-use crate::selection::{Bound, Effect, RestoredClaim, Selection, States};
-use crate::{past, writer};
+use crate::selection::{Effect, RestoredClaim, Selection, Sources, States};
+use crate::writer;
 
 /// The file in the data directory that names the directory of the last `kontiki backup create`.
 const LAST: &str = "backup-directory";
@@ -34,6 +38,8 @@ pub enum Request {
     Report,
     /// Answers with the [`Backup`].
     Create(PathBuf),
+    /// Adds the pushed images to the manual backup with this name, and answers with [`SavedImages`].
+    Images(PathBuf, String),
     /// Answers with [`RestoreReport`].
     Restore {
         /// The directory of the backups; by default that of [`Report::directory`].
@@ -71,6 +77,12 @@ pub struct Report {
     /// The name of the backup whose archive is being written, if `directory` no longer contains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
+    /// Why the schedule cannot save the pushed images.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub images_failure: Option<Failure>,
+    /// The regular verification, if the schedule has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verification: Option<Verification>,
 }
 
 /// What a restore has written, or what a dry run would write.
@@ -97,14 +109,15 @@ pub struct RestoreReport {
     /// come back. Then only their data can be taken back, and it is the revision after their return.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo_revision: Option<u64>,
-}
-
-/// The state that is restored, and when it was recorded.
-struct Earlier {
-    view: View,
-    time: Timestamp,
-    /// `None` if the user has asked for what the backups have.
-    bound: Option<Bound>,
+    /// Whether the name of a pushed image gets an earlier image.
+    #[serde(default)]
+    pub replaces_image: bool,
+    /// Whether the restored revision undoes an earlier restore of data.
+    #[serde(default)]
+    pub is_undo: bool,
+    /// The parts that need no operation on volumes.
+    #[serde(default)]
+    pub plan: Vec<Part>,
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Failure {
@@ -145,10 +158,14 @@ impl Report {
                     .any(|one| one.server == open.server && one.scheduled && one.revision >= open.revision)
         };
         let lost = open.filter(is_lost).map(|open| open.name);
+        let verification = backups.verification();
+        let passed = verification.as_ref().and_then(|own| own.passed);
         Self {
             schedule: Schedule::of(&view).unwrap_or_default(),
             directory,
-            last_verified: all.iter().filter_map(|backup| backup.verified).max(),
+            images_failure: backups.images_failure(),
+            verification,
+            last_verified: all.iter().filter_map(|backup| backup.verified).chain(passed).max(),
             last: history::newest(&all, Some(&Member::of(&backups.store))).cloned(),
             archives_to,
             archived_until,
@@ -185,18 +202,16 @@ impl Request {
                 }
                 Ok(json!(backup))
             }
+            Self::Images(dir, name) => Ok(json!(save_images(backups, dir, name, &read_keyring()?)?)),
             Self::Restore { from, at, selection, dry_run } => {
-                let (view, time) = find_state(store, data, from.as_deref(), at, &selection.namespace)?;
-                let named = from.as_deref().map(history::named).transpose()?.flatten();
-                let bound = match at {
-                    Moment::Time(time) => Some(Bound { time, revision: None }),
-                    Moment::Revision(revision) => Some(Bound { time, revision: Some(revision) }),
-                    Moment::Latest => None,
-                };
-                let earlier = Earlier { view, time, bound: bound.filter(|_| named.is_none()) };
+                let default = directory(&store.view(), data);
+                // The history must have the revision that an earlier command has just printed.
+                current(store)?;
+                let earlier =
+                    Earlier::find(store, (from.as_deref(), default.as_deref()), at, &selection.namespace)?;
                 let (keyring, mut written) = (Arc::new(read_keyring()?), WrittenKeys::default());
                 match restore(store, (&earlier, &keyring), &selection, dry_run, &mut written) {
-                    Ok(restored) => Ok(json!(RestoreReport { named, ..restored })),
+                    Ok(restored) => Ok(json!(restored)),
                     Err(failure) if written.is_empty() => Err(failure),
                     Err(failure) => Err(incomplete(&failure, written.len(), &earlier.view)),
                 }
@@ -205,31 +220,33 @@ impl Request {
     }
 }
 
-/// Loads a state from the backups. A revision that they lack comes from the history, so that a restore can be undone also
-/// without a schedule.
-fn find_state(
-    store: &Store,
-    data: &Path,
-    from: Option<&Path>,
-    at: Moment,
-    namespace: &str,
-) -> Result<(View, Timestamp), Failure> {
-    let place = from.map(Path::to_owned).or_else(|| directory(&store.view(), data)).ok_or_else(|| {
-        Failure::new(Code::NotFound, "this server has made no backup")
-            .fix("name a directory with --from; `kontiki undelete` and `kontiki revert` need no backup")
-    });
-    match (place.and_then(|place| history::load(&place, Some(&Member::of(store)), at)), at) {
-        (Ok((loaded, _)), _) => Ok((loaded.state.view().clone(), loaded.time)),
-        (Err(failure), Moment::Revision(revision))
-            if from.is_none() && failure.code() == Code::NotFound as u8 =>
-        {
-            current(store)?;
-            past::state_at(store, namespace, Revision(revision))
-                .step("cannot read the history")?
-                .ok_or(failure)
-        }
-        (Err(failure), _) => Err(failure),
+fn save_images(
+    backups: &Backups,
+    dir: PathBuf,
+    name: String,
+    keyring: &Keyring,
+) -> Result<SavedImages, Failure> {
+    let records_in = |view: &View| images::all_records(view, &|object| open(object, Some(keyring)));
+    let Some(saver) = backups.image_saver.get().filter(|_| !records_in(&backups.store.view()).is_empty())
+    else {
+        return Ok(SavedImages::default());
+    };
+    // Credentials that allow only writes cannot read the backup, whose state is nearly the present one.
+    let backup = folder::existing(&dir, &folder::cluster_of(&backups.store.view()))?
+        .into_iter()
+        .find(|one| one.name == name);
+    let view = backup.as_ref().map(|backup| backup.load(Moment::Latest)).transpose()?;
+    let records =
+        records_in(&view.map_or_else(|| backups.store.view(), |loaded| loaded.state.view().clone()));
+    let saved = tokio::runtime::Handle::current().block_on(saver(dir.clone(), name.clone(), records))?;
+    if backup.is_some() {
+        folder::amend(
+            &dir,
+            |backup| backup.name == name,
+            |backup| backup.images.extend(saved.digests.iter().cloned()),
+        )?;
     }
+    Ok(saved)
 }
 
 fn current(store: &Store) -> Result<View, Failure> {
@@ -249,10 +266,12 @@ fn restore(
     while attempts < ATTEMPTS_MAX {
         let now = current(store)?;
         let states = States { now: &now, then, open: &|object| open(object, Some(keyring)) };
-        let mut plan = selection.plan(states, store, keyring)?;
-        if let Some(bound) = earlier.bound.filter(|_| selection.with_data) {
-            plan.choose_sources(&selection.namespace, bound, states);
-        }
+        let backup_of =
+            |record: &Record| earlier.backup_of(record, &|| ImageKey::in_state(&now, states.open));
+        let sources = Sources { moment: earlier.moment, past: store, backup_of: &backup_of };
+        let plan = selection.plan(states, &sources, keyring)?;
+        let replaces = plan.effects.values().any(|effect| matches!(effect, Effect::Changes | Effect::Goes));
+        let of_objects = earlier.state.part(replaces.then(|| now.revision().0));
         let (objects, warnings, before) = (plan.effects, plan.warnings, written.len());
         let restored = match first.take().filter(|_| before > 0) {
             Some(first) => {
@@ -260,12 +279,15 @@ fn restore(
             }
             None => RestoreReport {
                 revision,
-                time: earlier.time,
+                time: earlier.state.time,
                 previous_revision: now.revision().0,
                 objects,
                 warnings,
                 claims: plan.claims,
-                named: None,
+                named: earlier.moment.named,
+                is_undo: plan.is_undo,
+                replaces_image: plan.replaces_image,
+                plan: [of_objects].into_iter().chain(plan.parts).collect(),
                 undo_revision: (!dry_run && !plan.creates_scope).then(|| now.revision().0),
             },
         };

@@ -4,6 +4,7 @@
 //! also keeps what admission would: each object has its namespace, and each address of a Service its IPAddress.
 
 mod addresses;
+mod images;
 mod sources;
 mod volumes;
 
@@ -12,6 +13,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use access::seal::{AssociatedData, Keyring};
+use api_objects::ids::VolumeName;
+use api_objects::kept::Lineage;
 use api_objects::tree::str_at;
 use apiserver::transfer::Converter;
 use command::failure::{Code, Failure};
@@ -19,12 +22,12 @@ use jiff::Timestamp;
 use json_tree::Value;
 use raft_store::{Entry, Key, Object, Operation, Origin, Precondition, Transaction, View};
 use restoration::{Decision, Refusal, State, Way, shown};
+use restore_plan::{Data, Part};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::sources::Bound;
+pub(crate) use self::sources::Sources;
 use crate::history;
 use crate::moment::Moment;
-use crate::past::Past;
 
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 const NAMESPACES: &str = "namespaces";
@@ -48,36 +51,18 @@ pub struct RestoredClaim {
     /// Its name.
     pub name: String,
     /// The volume that it had, if that was a built-in one. The backups of the data have this name.
-    pub volume: Option<String>,
+    pub volume: Option<VolumeName>,
     /// The `spec` that it had.
     pub spec: Value,
-    /// Where its data comes from.
-    #[serde(default)]
-    pub source: DataSource,
-}
-
-/// Where the data of a restored claim comes from.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum DataSource {
-    /// The newest backup that is not after the moment.
-    #[default]
-    Backup,
-    /// The volume switches to a copy that its node keeps.
-    Kept(KeptCopy),
-    /// The deleted volume comes back with the right copy, which was last changed at this time.
-    Returning(Timestamp),
-    /// The claim keeps its data, because the restore that is undone has not replaced it, or was undone before.
-    Present,
-}
-
-/// A copy on the node of its volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptCopy {
-    /// As in [`api_objects::copies::Place`].
-    pub copy: Option<String>,
-    /// No file has changed after this time.
-    pub changed: Timestamp,
+    /// The copies of that volume until then. `None` if the user has asked for a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub then: Option<Lineage>,
+    /// The other claims of its pods at that time. These pods may not exist again yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partners: Vec<String>,
+    /// Its data, as far as that is decided without the backups. Servers of earlier versions decide nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Data>,
 }
 
 /// What happens to an object that differs.
@@ -100,7 +85,12 @@ pub(crate) struct Plan {
     pub(crate) transaction: Transaction,
     pub(crate) effects: BTreeMap<String, Effect>,
     pub(crate) warnings: Vec<String>,
-    /// Only if the selection includes the data.
+    /// The volumes and images that need no operation.
+    pub(crate) parts: Vec<Part>,
+    /// Whether a name gets an earlier image.
+    pub(crate) replaces_image: bool,
+    pub(crate) is_undo: bool,
+    /// The claims that had a volume, except those of ephemeral ones.
     pub(crate) claims: Vec<RestoredClaim>,
     /// Whether the object, the namespace or a claim with data does not exist now, so that the present revision cannot undo this.
     pub(crate) creates_scope: bool,
@@ -204,7 +194,7 @@ impl Selection {
     pub(crate) fn plan(
         &self,
         states: States<'_>,
-        past: &dyn Past,
+        sources: &Sources<'_>,
         keyring: &Arc<Keyring>,
     ) -> Result<Plan, Failure> {
         let (States { now, then, open }, keys, time) = (states, self.keys(states)?, Timestamp::now());
@@ -227,17 +217,19 @@ impl Selection {
         plan.warnings.extend(rules.warnings.iter().map(ToString::to_string));
         // An object that is left out needs no volume.
         keys.retain(|key| rules.decisions.contains_key(key) || now.entry(key).is_some());
-        plan.add_volumes(&keys, self.with_data, states, past)?;
+        plan.add_volumes(&keys, self.with_data, states, sources.past)?;
         plan.fit_claims(&mut rules.decisions, states);
+        let images = plan.choose_sources(self, named.as_ref(), sources, states);
         let scope = named.unwrap_or_else(|| Key::new(NAMESPACES, "", &*self.namespace));
         plan.creates_scope = now.entry(&scope).is_none() || (self.with_data && !plan.returning.is_empty());
         for owner in rules.owners.iter().filter_map(|key| now.entry(key)) {
             let Object { key, uid, .. } = &owner.object;
             plan.transaction.preconditions.push(Precondition::Uid(key.clone(), uid.clone()));
         }
-        let encoder =
+        let mut encoder =
             Encoder { converter: Converter::new(keyring.clone()), states, defined: BTreeSet::new() };
-        plan.execute(rules.decisions, encoder)?;
+        plan.execute(rules.decisions, &mut encoder)?;
+        plan.write_images(&images, time, &mut encoder)?;
         let [user, client, request] = ["kontiki-restore", "kontiki", "restore"].map(Into::into);
         plan.transaction.origin =
             Some(Origin { time_us: time.as_microsecond(), user, client, request }.into());
@@ -279,7 +271,7 @@ impl Plan {
     fn execute(
         &mut self,
         decisions: BTreeMap<Key, Decision>,
-        mut encoder: Encoder<'_>,
+        encoder: &mut Encoder<'_>,
     ) -> Result<(), Failure> {
         let States { now, then, .. } = encoder.states;
         // Namespaces have no namespace, and so come before their objects.
@@ -310,7 +302,7 @@ impl Plan {
             let unchanged = Precondition::AtRevision(entry.object.key.clone(), entry.revision);
             self.transaction.preconditions.push(unchanged);
         }
-        self.move_addresses(&services, &mut encoder)
+        self.move_addresses(&services, encoder)
     }
 
     /// Watchers expect a deletion before an object with another uid.

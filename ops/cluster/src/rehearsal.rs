@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use access::pki::{Authority, JoinToken};
 use access::seal::{AssociatedData, Keyring, SystemRandom};
+use api_objects::images::Record;
 use api_objects::tree::{remove, set};
 use apiserver::transfer::Converter;
 use command::failure::{Code, Failure, Step as _};
@@ -130,6 +131,9 @@ impl ClusterCopy {
             owners.filter(|owner| owner["uid"] == before.as_str()).for_each(|owner| {
                 owner["uid"] = after.as_str().into();
             });
+            if Record::of(&tree).is_some_and(|record| record.belongs_to(&before)) {
+                Record::pass_on(&mut tree, &after);
+            }
             let object = converter.adopt(tree).and_then(|decoded| converter.object(&decoded));
             revision = revision.next();
             let created = original.view.entry(&key).map_or(revision, |entry| entry.created);

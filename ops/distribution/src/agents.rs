@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api_objects::images::{AGENT_PATH, Begin, Blob, manifest};
 use apiserver::ApiServer;
-use axum::body::{Body, Bytes};
+use axum::body::{Body, BodyDataStream, Bytes};
 use futures::TryStreamExt as _;
 use http::{Method, Request, Response, StatusCode, header};
 use serde::de::DeserializeOwned;
@@ -34,7 +34,33 @@ pub(crate) struct Agent<'a> {
     pub(crate) node: &'a str,
 }
 
-impl Agent<'_> {
+/// The bytes of one blob of a node.
+pub(crate) struct BlobReader<'a> {
+    agent: Agent<'a>,
+    chunks: BodyDataStream,
+    unread: Bytes,
+}
+
+impl BlobReader<'_> {
+    /// Exactly the next `length` bytes.
+    pub(crate) async fn next(&mut self, length: usize) -> Result<Vec<u8>, Refusal> {
+        let (agent, mut part) = (self.agent, Vec::with_capacity(length));
+        while part.len() < length {
+            if self.unread.is_empty() {
+                let read = timeout(RESPONSE_MAX, self.chunks.try_next())
+                    .await
+                    .map_err(|error| agent.failure(error))?;
+                self.unread = read
+                    .map_err(|error| agent.failure(error))?
+                    .ok_or_else(|| agent.failure("a blob is too short"))?;
+            }
+            part.extend_from_slice(&self.unread.split_to(self.unread.len().min(length - part.len())));
+        }
+        Ok(part)
+    }
+}
+
+impl<'a> Agent<'a> {
     /// The blobs that a namespace has uploaded, and that belong to no image yet.
     pub(crate) async fn uploads(self, uploader: &str) -> Result<Vec<Blob>, Refusal> {
         self.decode(self.ask(Method::GET, format!("uploads?uploader={uploader}"), None, RESPONSE_MAX).await?)
@@ -73,8 +99,18 @@ impl Agent<'_> {
 
     /// Copies a blob from another node.
     pub(crate) async fn copy_from(self, source: &str, blob: &Blob) -> Result<(), Refusal> {
-        let response = Agent { node: source, ..self }.open(&blob.digest, None).await?;
-        self.put(format!("blob?digest={}&size={}", blob.digest, blob.size), response.into_body()).await
+        self.receive(blob, Agent { node: source, ..self }.open(&blob.digest, None).await?.into_body()).await
+    }
+
+    /// Gives the node a blob that [`Self::keep`] has returned.
+    pub(crate) async fn receive(self, blob: &Blob, body: Body) -> Result<(), Refusal> {
+        self.put(format!("blob?digest={}&size={}", blob.digest, blob.size), body).await
+    }
+
+    /// Begins to read a blob, which is not verified.
+    pub(crate) async fn reader(self, digest: &str) -> Result<BlobReader<'a>, Refusal> {
+        let chunks = self.open(digest, None).await?.into_body().into_data_stream();
+        Ok(BlobReader { agent: self, chunks, unread: Bytes::new() })
     }
 
     /// The bytes of a blob, which are not verified. If an image is named, the blob has to be a part of it.

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use access::seal::Keyring;
 use api_objects::directories;
-use api_objects::images::{SHARING, SIZE};
+use api_objects::images::{PUSHED, SHARING, SIZE};
 use api_objects::tree::{list_at, str_at};
 use apiserver::{ApiServer, SETTINGS_NAME};
 use json_tree::Value;
-use raft_store::{Entry, Revision, Store, View};
+use kontiki_backup::images::ImageKey;
+use kontiki_backup::schedule::CONFIG_MAP;
+use raft_store::{Entry, Interest, Object, Revision, Store, View};
 use runtime::{Client, Resource};
 use sha2::{Digest as _, Sha256};
 
@@ -19,6 +21,8 @@ use crate::refusal::Refusal;
 pub(crate) const SYSTEM: &str = "kube-system";
 /// How long a node waits for a quorum before it gets an answer from the data of one server.
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
+/// The shortest time between two passes over the records, which tenants can change.
+const CHANGE_GAP: Duration = Duration::from_millis(250);
 
 /// One server with its store and its API.
 pub struct Cluster {
@@ -61,6 +65,24 @@ impl Cluster {
         current.ok().and_then(Result::ok).unwrap_or_else(|| self.state())
     }
 
+    /// Waits until a record, the schedule of backups or the leadership changes after a revision, at most for `pause`.
+    pub(crate) async fn await_change(&self, seen: Revision, pause: Option<Duration>) {
+        let mut leadership = self.store.leadership();
+        leadership.mark_unchanged();
+        let of_records = async {
+            let interest = Interest::Namespace { resource: "configmaps".into(), namespace: SYSTEM.into() };
+            let Ok(mut watcher) = self.store.watch(interest, seen) else { return };
+            let is_relevant = |name: &str| name.starts_with(PUSHED) || name == CONFIG_MAP;
+            while watcher.next().await.is_ok_and(|all| !all.iter().any(|one| is_relevant(&one.key().name))) {}
+        };
+        tokio::select! {
+            () = of_records => {}
+            Ok(()) = leadership.changed() => {}
+            () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+        }
+        tokio::time::sleep(CHANGE_GAP).await;
+    }
+
     /// Creates an object of kube-system, or replaces the one that has this revision.
     pub(crate) async fn write(
         &self,
@@ -100,7 +122,16 @@ impl State {
     }
 
     pub(crate) fn decode(&self, entry: &Entry) -> Option<Value> {
-        kontiki_backup::request::open(&entry.object, Some(&*self.keyring))
+        self.open(&entry.object)
+    }
+
+    pub(crate) fn open(&self, object: &Object) -> Option<Value> {
+        kontiki_backup::request::open(object, Some(&*self.keyring))
+    }
+
+    /// The key of the images in the backups, if the cluster has a password.
+    pub(crate) fn image_key(&self) -> Option<ImageKey> {
+        ImageKey::in_state(&self.view, &|object| self.open(object))
     }
 
     /// The objects of kube-system whose names begin with a text. No others are visited.

@@ -45,6 +45,7 @@ pub(crate) async fn lead(cluster: &Cluster) {
     let (mut survey, mut waiting, mut busy) = (Survey::default(), VecDeque::new(), BTreeSet::new());
     let (mut running, mut looks) =
         (FuturesUnordered::<BoxFuture<'_, String>>::new(), tokio::time::interval(LOOK_EVERY));
+    let began = Instant::now();
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -61,7 +62,7 @@ pub(crate) async fn lead(cluster: &Cluster) {
         {
             busy.insert(key.clone());
             let is_surplus = survey.surplus.contains(&key);
-            running.push(Box::pin(check(cluster, key, is_surplus)));
+            running.push(Box::pin(check(cluster, key, is_surplus, began.elapsed())));
         }
     }
 }
@@ -139,20 +140,22 @@ pub(crate) async fn copy(
     agent.keep(image, blobs).await?.first().map_or(Ok(()), |blob| Err(lacks(blob)))
 }
 
-async fn check(cluster: &Cluster, key: String, is_surplus: bool) -> String {
+/// `led` is the time for which this server has been the leader.
+async fn check(cluster: &Cluster, key: String, is_surplus: bool, led: Duration) -> String {
     let checking = async {
         let state = cluster.state();
         let Some(mut stored) = Stored::read(&state, &key) else { return Ok(()) };
         let is_orphan = stored.is_orphan(&state);
         let is_in_the_way = is_orphan && stored.record.image.nodes.iter().any(|node| state.lacks_space(node));
-        let blob_age = if is_in_the_way { Duration::ZERO } else { state.blob_age() };
+        let blob_age = if is_in_the_way { Duration::ZERO } else { orphans::trusted(state.blob_age(), led) };
         drop(state);
         let fate = orphans::fate(&stored.record, is_orphan, blob_age, Timestamp::now());
         match (is_orphan && is_surplus).then_some(Fate::Delete).or(fate) {
             Some(Fate::Mark) => stored.record.orphaned = Some(Timestamp::now()),
             Some(Fate::Unmark) => stored.record.orphaned = None,
-            Some(Fate::Release) => stored.record.image.nodes.clear(),
+            Some(Fate::Release) => (stored.record.image.nodes, stored.record.replaced) = Default::default(),
             Some(Fate::Delete) => return stored.delete(cluster).await,
+            None if orphans::release_replaced(&mut stored.record, blob_age, Timestamp::now()) => {}
             None if is_orphan => return Ok(()),
             None => return repair(cluster, stored).await.map(drop),
         }

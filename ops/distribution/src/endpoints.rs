@@ -1,5 +1,6 @@
 //! Checks who sends a request below `/kontiki/v1/images`, and passes it to its handler.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,9 +8,11 @@ use access::rbac::Attributes;
 use api_objects::images::{Begin, Blob, GROUP, is_digest};
 use apiserver::{ImageEndpoints, ImageRequest};
 use axum::body::Body;
+use command::failure::{Code, Failure};
 use futures::future::BoxFuture;
 use http::{Response, StatusCode};
 use json_tree::json;
+use kontiki_backup::schedule::Backups;
 use nodeagent::ImageName;
 
 use crate::cluster::Cluster;
@@ -17,7 +20,7 @@ use crate::pull::{self, Claim, Pull};
 use crate::push::{self, Push};
 use crate::refusal::{Refusal, json};
 use crate::registry::Resolver;
-use crate::{copies, records};
+use crate::{copies, records, returning, saving};
 
 /// Size of the list of the blobs of an image, and the time for it.
 const LIST_BYTES_MAX: usize = 128 << 10;
@@ -51,6 +54,28 @@ impl Distribution {
                     () = ended => {}
                 }
             }
+        })
+    }
+
+    /// Lets `kontiki backup create` save the pushed images, as long as this value exists.
+    pub fn serve_manual_backups(self: &Arc<Self>, backups: &Backups) {
+        let weak = Arc::downgrade(self);
+        backups.image_saver.get_or_init(|| {
+            Box::new(move |dir, name, records| {
+                let own =
+                    weak.upgrade().ok_or_else(|| Failure::new(Code::Unavailable, "the server is stopping"));
+                Box::pin(async move { saving::save_manual(&own?.cluster, (&dir, &name), records).await })
+            })
+        });
+    }
+
+    /// Saves the pushed images as the schedule says, and restores those that no node has. `server_dir` has the store.
+    pub fn keep_backups(self: Arc<Self>, backups: Backups, server_dir: PathBuf) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::join!(
+                saving::follow(&self.cluster, &backups),
+                returning::follow(&self.cluster, &server_dir)
+            );
         })
     }
 

@@ -6,6 +6,7 @@
 //! | `endpoints` | finds the handler of a request |
 //! | `push`, `pull` | the requests of users, and those of nodes |
 //! | `copies`, `orphans` | keep each pushed image on two nodes, also for a while after its namespace |
+//! | `saving`, `returning` | copy pushed images into the backups, and from there to a node if none has them |
 //! | `records`, `answers` | what is stored about pushed images, and about the answers of registries |
 //! | `agents`, `registry`, `addresses` | requests to node agents and to registries, and where those may lead |
 //! | `cluster`, `refusal` | the objects in the store, and errors |
@@ -22,6 +23,8 @@ mod push;
 mod records;
 mod refusal;
 mod registry;
+mod returning;
+mod saving;
 
 pub use cluster::Cluster;
 pub use endpoints::Distribution;

@@ -13,6 +13,8 @@ use jiff::Timestamp;
 pub(crate) const ORPHANS_MAX: usize = 500;
 /// How long a record stays: four times the default of the history and of backups.
 const RECORD_AGE: Duration = Duration::from_hours(28 * 24);
+/// As long as a node watches a deleted volume before it removes the data.
+const LED_MIN: Duration = Duration::from_hours(1);
 
 /// The next change of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +28,18 @@ pub(crate) enum Fate {
     Delete,
 }
 
+/// The time for which nodes keep blobs, given that of the setting and the time for which this server has led. A host may start
+/// with a wrong date, so nothing expires by the date alone before it has had the time to correct it.
+pub(crate) fn trusted(blob_age: Duration, led: Duration) -> Duration {
+    if led >= blob_age.min(LED_MIN) { blob_age } else { Duration::MAX }
+}
+
+/// Lets the nodes remove the images that a restore has replaced long enough ago. Returns whether there were any.
+pub(crate) fn release_replaced(record: &mut Record, blob_age: Duration, now: Timestamp) -> bool {
+    let is_old = |since| Duration::try_from(now.duration_since(since)).is_ok_and(|age| age >= blob_age);
+    record.replaced.extract_if(.., |one| is_old(one.since)).count() > 0
+}
+
 /// `blob_age` is the time for which the nodes keep the blobs.
 pub(crate) fn fate(record: &Record, is_orphan: bool, blob_age: Duration, now: Timestamp) -> Option<Fate> {
     let Some(since) = record.orphaned else { return is_orphan.then_some(Fate::Mark) };
@@ -33,13 +47,28 @@ pub(crate) fn fate(record: &Record, is_orphan: bool, blob_age: Duration, now: Ti
     match record.image.nodes.is_empty() {
         _ if !is_orphan => Some(Fate::Unmark),
         false => (age >= blob_age).then_some(Fate::Release),
-        true => (age >= RECORD_AGE).then_some(Fate::Delete),
+        true => (age >= RECORD_AGE && blob_age < Duration::MAX).then_some(Fate::Delete),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_leader_does_not_trust_its_date() {
+        let [minute, hour, day] = [1, 60, 1440].map(Duration::from_mins);
+        assert_eq!(
+            [trusted(day, minute), trusted(day, hour), trusted(minute, minute)],
+            [Duration::MAX, day, minute]
+        );
+        let mut record = Record { replaced: vec![Default::default()], ..Record::default() };
+        let next_day = Timestamp::UNIX_EPOCH + day;
+        assert!(
+            !release_replaced(&mut record, Duration::MAX, next_day)
+                && release_replaced(&mut record, day, next_day)
+        );
+    }
 
     #[test]
     fn the_blobs_stay_for_their_time_and_the_name_for_longer() {

@@ -63,8 +63,9 @@ pub(crate) async fn kept(cluster: &Cluster, node: &str) -> Result<BTreeSet<Strin
     let mut digests = BTreeSet::new();
     for entry in records::entries(&state) {
         let unreadable = || Refusal::unavailable(format!("cannot read the record {}", entry.object.key.name));
-        let image = Stored::of(&state, entry).ok_or_else(unreadable)?.record.image;
-        digests.extend(image.nodes.iter().any(|keeper| keeper == node).then_some(image.digest));
+        let record = Stored::of(&state, entry).ok_or_else(unreadable)?.record;
+        let own = record.kept().filter(|(_, nodes)| nodes.iter().any(|keeper| keeper == node));
+        digests.extend(own.map(|(digest, _)| digest.to_owned()));
     }
     Ok(digests)
 }
@@ -179,13 +180,15 @@ fn is_sharing(cluster: &Cluster, state: &State) -> bool {
 fn is_foreign(records: impl Iterator<Item = Record>, namespace: &str, manifests: &[String]) -> bool {
     let (manifests, mut own, mut foreign) =
         (BTreeSet::from_iter(manifests), BTreeSet::new(), BTreeSet::new());
-    for Record { image, blobs, orphaned, .. } in records {
+    for Record { image, blobs, orphaned, replaced, .. } in records {
         let found = match orphaned {
             Some(_) if image.nodes.is_empty() => continue,
             None if image.namespace.is_empty() || image.namespace == namespace => &mut own,
             _ => &mut foreign,
         };
-        found.extend(blobs.into_iter().map(|blob| blob.digest).filter(|digest| manifests.contains(digest)));
+        let digests =
+            blobs.into_iter().map(|blob| blob.digest).chain(replaced.into_iter().map(|one| one.digest));
+        found.extend(digests.filter(|digest| manifests.contains(digest)));
     }
     !foreign.is_subset(&own)
 }

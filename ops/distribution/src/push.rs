@@ -141,6 +141,7 @@ impl<'a> Push<'a> {
             if let Some(old) = old.as_ref().filter(|old| old.record.belongs_to(&self.scope.uid)) {
                 record.namespace_uid.clone_from(&old.record.namespace_uid);
                 record.former_uids.clone_from(&old.record.former_uids);
+                record.replaced.clone_from(&old.record.replaced);
             }
             // The same image keeps its copies.
             if let Some(old) = old.filter(|old| {

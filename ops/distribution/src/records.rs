@@ -1,15 +1,16 @@
 //! The records of pushed images. Each is a ConfigMap in kube-system whose name begins with the namespace and the repository, so that
 //! a lookup reads no others.
 
-use api_objects::images::{LABEL, ORPHANED, PUSHED, Record};
+use std::collections::BTreeMap;
+
+use api_objects::images::{PUSHED, Record};
 use http::StatusCode;
-use json_tree::json;
 use nodeagent::ImageName;
 use raft_store::{Entry, Revision};
 use runtime::Resource;
 
 use crate::cluster::{Cluster, SYSTEM, State, hash};
-use crate::refusal::{Refusal, encoded};
+use crate::refusal::Refusal;
 
 const STORED_AS: &str = "configmaps";
 const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", STORED_AS, "ConfigMap");
@@ -31,6 +32,31 @@ pub(crate) struct Stored {
     /// `None` if it is new.
     pub(crate) revision: Option<Revision>,
     pub(crate) record: Record,
+}
+
+/// All records, of which only those that have changed are decoded again.
+#[derive(Default)]
+pub(crate) struct Known(BTreeMap<String, Stored>);
+
+impl Known {
+    /// Returns the revision of the state.
+    pub(crate) fn refresh(&mut self, state: &State) -> Revision {
+        let mut before = std::mem::take(&mut self.0);
+        for entry in entries(state) {
+            let unchanged =
+                before.remove(&*entry.object.key.name).filter(|one| one.revision == Some(entry.revision));
+            self.0.extend(unchanged.or_else(|| Stored::of(state, entry)).map(|one| (one.key.clone(), one)));
+        }
+        state.view.revision()
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Stored> {
+        self.0.values()
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&Stored> {
+        self.0.get(key)
+    }
 }
 
 impl Scope {
@@ -94,11 +120,7 @@ impl Stored {
 
     /// Fails with a conflict if the stored record has changed.
     pub(crate) async fn write(&self, cluster: &Cluster) -> Result<(), Refusal> {
-        let mut map = json!({"metadata": {"name": self.key}, "data": {"record": encoded(&self.record)}});
-        map["metadata"]["labels"] = json!({});
-        map["metadata"]["labels"][LABEL] =
-            if self.record.orphaned.is_some() { ORPHANED } else { "pushed" }.into();
-        cluster.write(&CONFIG_MAPS, map, self.revision).await
+        cluster.write(&CONFIG_MAPS, self.record.config_map(&self.key), self.revision).await
     }
 
     pub(crate) async fn delete(&self, cluster: &Cluster) -> Result<(), Refusal> {

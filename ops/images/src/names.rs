@@ -1,5 +1,7 @@
 //! The names of images: their complete form, and which image of an archive is pushed under which name.
 
+pub use api_objects::images::complete;
+
 use crate::fault::{Fault, shown};
 
 /// Number of names of one archive. A namespace holds no more images.
@@ -32,20 +34,6 @@ impl Label {
         } else {
             Self::Tag(text.to_owned())
         }
-    }
-}
-
-/// The name with which containerd stores an image: with its registry and its tag.
-pub fn complete(name: &str) -> String {
-    let (first, rest) = name.split_once('/').unwrap_or(("", name));
-    let tag = if rest.contains([':', '@']) { "" } else { ":latest" };
-    match first {
-        "" | "docker.io" | "index.docker.io" if !rest.contains('/') => {
-            format!("docker.io/library/{rest}{tag}")
-        }
-        "index.docker.io" => format!("docker.io/{rest}{tag}"),
-        _ if first.contains(['.', ':']) || first == "localhost" => format!("{name}{tag}"),
-        _ => format!("docker.io/{name}{tag}"),
     }
 }
 

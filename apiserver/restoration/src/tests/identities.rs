@@ -155,15 +155,3 @@ fn a_restored_cluster_says_what_is_valid_again() {
         "! serviceaccounts/gone in shop …valid again",
     ]);
 }
-
-#[test]
-fn a_restored_cluster_names_the_images_that_were_pushed_later() {
-    let record = r#"{"image": {"namespace": "shop", "name": "web:1"}, "namespaceUid": "", "blobs": []}"#;
-    let pushed = |name: &str| {
-        system(&format!("configmaps/kontiki-pushed-image-{name} u"), json!({"data": {"record": record}}))
-    };
-    let (then, later) = (view(&[pushed("old")]), view(&[pushed("old"), pushed("new")]));
-    let warnings = revived(State { view: &then, open: &open }, State { view: &later, open: &open });
-    let [warning] = &warnings[..] else { panic!("{} warnings", warnings.len()) };
-    assert!(warning.key.name.ends_with("new") && warning.text.contains("web:1 for shop"));
-}

@@ -1,117 +1,124 @@
-//! Chooses for each claim between its backups and the copy that its node keeps.
+//! Describes the volumes and the pushed images of a restore to the crate `restore-plan`, and notes its choices.
 //!
-//! A kept copy wins if it is the one that the volume named at the moment, and no file in it has changed since: it is then the
-//! exact data of the moment, which no backup can improve on. An undo takes that copy also with later changes, because the pods
-//! kept writing to it until the restore that is undone stopped them.
+//! This server knows the copies that nodes keep, but not the backups of volumes that other servers have. So it decides only where
+//! those cannot be better, and leaves the rest to the operation that restores the data.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 
-use api_objects::copies::Place;
+use api_objects::directories;
+use api_objects::images::Record;
+use api_objects::kept::Lineage;
 use api_objects::tree::{list_at, str_at};
-use api_objects::{directories, kept};
-use jiff::Timestamp;
 use json_tree::Value;
 use raft_store::Key;
+use restore_plan::{Command, Data, ImageChoice, Inventory, Moment, Present, Request, Scope, VolumeStates};
 
-use super::volumes::{CLAIMS, VOLUMES, node_of, tree};
-use super::{DataSource, KeptCopy, Plan, RestoredClaim, States};
+use super::volumes::{CLAIMS, VOLUMES, is_at_home, node_of, tree};
+use super::{NAMESPACES, Plan, RestoredClaim, Selection, States, images};
+use crate::past::Past;
 
-/// The states of the data that a restore may take from a node.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Bound {
-    /// No later change is restored.
-    pub(crate) time: Timestamp,
-    /// The revision that the user has named.
-    pub(crate) revision: Option<u64>,
-}
-
-/// The volume of a claim that has the same one after the restore as at the moment.
-struct Versions {
-    then: Value,
-    after: Value,
-    is_deleted: bool,
+/// What a restore can read besides the two states.
+pub(crate) struct Sources<'a> {
+    pub(crate) moment: Moment,
+    pub(crate) past: &'a dyn Past,
+    /// The directory or URL of backups that have all blobs of an image.
+    pub(crate) backup_of: &'a dyn Fn(&Record) -> Option<PathBuf>,
 }
 
 impl Plan {
-    pub(crate) fn choose_sources(&mut self, namespace: &str, bound: Bound, states: States<'_>) {
-        let all = Vec::from_iter(self.claims.iter().map(|claim| self.versions(namespace, claim, states)));
-        let is_replaced =
-            |own: &&Versions| bound.revision.is_some_and(|revision| kept::is_undo(&own.after, revision));
-        let is_undo = all.iter().flatten().any(|own| is_replaced(&own));
-        for (claim, versions) in self.claims.iter_mut().zip(&all) {
-            claim.source = match (is_undo, versions) {
-                (false, Some(own)) => own.source(bound.time, states),
-                (false, None) => DataSource::Backup,
-                (true, Some(own)) if is_replaced(&own) && !own.has_same_copy() => {
-                    own.source(Timestamp::MAX, states)
-                }
-                (true, _) => DataSource::Present,
-            };
+    /// Returns the choices for the images, each with the key of its record.
+    pub(super) fn choose_sources(
+        &mut self,
+        selection: &Selection,
+        named: Option<&Key>,
+        sources: &Sources<'_>,
+        states: States<'_>,
+    ) -> Vec<(Key, ImageChoice)> {
+        let namespace = selection.namespace.as_str();
+        let request = Request {
+            command: if selection.with_data { Command::RestoreData } else { Command::RestoreObjects },
+            scope: if named.is_some() { Scope::Object } else { Scope::Whole },
+            moment: sources.moment,
+        };
+        // A later namespace of that name may belong to another tenant.
+        let is_at_home = is_at_home(&Key::new(NAMESPACES, namespace, ""), states, sources.past);
+        let found = is_at_home.then(|| images::states(namespace, named, sources, states));
+        let (keys, images): (Vec<Key>, _) = found.into_iter().flatten().unzip();
+        let inventory =
+            Inventory { objects: Vec::new(), volumes: self.volume_states(namespace, states), images };
+        let plan = restore_plan::plan(&request, &inventory);
+        let mut chosen = BTreeMap::from_iter(plan.volumes);
+        for claim in &mut self.claims {
+            claim.data = chosen.remove(&claim.name);
+            claim.then.take_if(|_| sources.moment.at.is_none() || sources.moment.named.is_some());
         }
-        keep_together(&mut self.claims, &claims_of_pods(namespace, states));
-        for claim in self.claims.iter().filter(|claim| is_undo && claim.source == DataSource::Backup) {
-            self.warnings.push(format!(
-                "{CLAIMS}/{} gets a backup, because its node does not keep all data that the earlier restore has replaced",
-                claim.name
-            ));
+        self.is_undo = plan.is_undo;
+        self.report_volumes(namespace, sources.moment, states);
+        // An earlier command would restore the data of these claims.
+        self.claims.retain(|_| selection.with_data);
+        for image in &plan.images {
+            self.parts.push(image.part(namespace));
+            self.warnings.extend(image.warning(namespace, states.then.revision().0));
+            self.replaces_image |= image.replaces.is_some();
         }
+        keys.into_iter().zip(plan.images).collect()
     }
 
-    fn versions(&self, namespace: &str, claim: &RestoredClaim, states: States<'_>) -> Option<Versions> {
-        let key = Key::new(CLAIMS, namespace, &*claim.name);
-        let volume = Key::new(VOLUMES, "", claim.volume.as_deref()?);
-        let then = tree(states, states.then, &volume)?;
-        let present = tree(states, states.now, &volume);
-        let is_deleted = present.is_none();
-        let is_bound = |volume: &Value| {
+    /// The built-in volumes, in the groups that the pods of the moment make.
+    fn volume_states(&mut self, namespace: &str, states: States<'_>) -> Vec<Vec<VolumeStates>> {
+        let all = self.claims.iter().filter_map(|claim| self.states_of(namespace, claim, states));
+        let mut all = BTreeMap::from_iter(all.map(|one| (one.claim.clone(), one)));
+        let pods = if all.len() > 1 { claims_of_pods(namespace, states) } else { Vec::new() };
+        let groups = restore_plan::groups(&pods, &Vec::from_iter(all.keys().cloned()));
+        let group_of =
+            BTreeMap::from_iter(groups.iter().flat_map(|group| group.iter().map(move |name| (name, group))));
+        for claim in &mut self.claims {
+            let group = group_of.get(&claim.name).into_iter().copied().flatten();
+            claim.partners = group.filter(|other| **other != claim.name).cloned().collect();
+        }
+        groups.iter().map(|group| group.iter().filter_map(|name| all.remove(name)).collect()).collect()
+    }
+
+    fn states_of(&self, namespace: &str, claim: &RestoredClaim, states: States<'_>) -> Option<VolumeStates> {
+        let (key, name) = (Key::new(CLAIMS, namespace, &*claim.name), claim.volume.clone()?);
+        let existing = tree(states, states.now, &Key::new(VOLUMES, "", name.as_str()));
+        let is_bound = |volume: &&Value| {
             states.now.entry(&key).is_some_and(|entry| *entry.object.uid == *directories::claim_uid(volume))
         };
-        let after = self.returning.get(&key).cloned().or(present.filter(is_bound))?;
-        Some(Versions { then, after, is_deleted })
-    }
-}
-
-impl Versions {
-    fn has_same_copy(&self) -> bool {
-        Place::of(&self.then) == Place::of(&self.after)
-    }
-
-    fn source(&self, until: Timestamp, states: States<'_>) -> DataSource {
-        let kept = || {
-            let (place, host) = (Place::of(&self.then)?, directories::hostname(&self.then));
-            // A restore does not take a volume back to a node that a move has emptied.
-            let node = node_of(host, states).filter(|_| host == directories::hostname(&self.after))?;
-            let changed = kept::last_change(&node, &place).filter(|changed| *changed <= until)?;
-            Some(KeptCopy { copy: place.copy, changed })
+        let after = self.returning.get(&key).or(existing.as_ref().filter(is_bound));
+        let present = match after.and_then(Lineage::of) {
+            Some(lineage) if existing.is_some() => Present::Same(lineage),
+            Some(lineage) => Present::Deleted(lineage),
+            None => Present::Other,
         };
-        match kept() {
-            Some(kept) if !self.has_same_copy() => DataSource::Kept(kept),
-            // A pod may write to the copy of an existing volume while its node still lists it.
-            Some(kept) if self.is_deleted => DataSource::Returning(kept.changed),
-            _ => DataSource::Backup,
+        let (claim, then) = (claim.name.clone(), claim.then.clone());
+        let own = VolumeStates { claim, name, then, present, held: Vec::new(), backups: None };
+        Some(own.with_kept_copies(&|host| node_of(host, states)))
+    }
+
+    fn report_volumes(&mut self, namespace: &str, moment: Moment, states: States<'_>) {
+        for RestoredClaim { name, data, .. } in &self.claims {
+            let has_claim = states.now.find(CLAIMS, namespace, name).is_some();
+            match data {
+                Some(data @ (Data::Left { at, .. } | Data::Unchanged { at, .. })) => {
+                    self.parts.push(data.part(namespace, name, has_claim.then_some(&at.host)));
+                    let later = moment.at.filter(|_| !self.is_undo).and_then(|at| data.later_than(at, namespace, name));
+                    self.warnings.extend(later.map(|text| format!("{CLAIMS}/{name} {text}")));
+                }
+                Some(Data::Undecided) if self.is_undo => self.warnings.push(format!(
+                    "{CLAIMS}/{name} gets earlier data, because no Ready node reports all that the undone command has replaced"
+                )),
+                _ => {}
+            }
         }
     }
 }
 
 /// The names of the claims of each pod at the moment.
-fn claims_of_pods(namespace: &str, states: States<'_>) -> Vec<BTreeSet<String>> {
+fn claims_of_pods(namespace: &str, states: States<'_>) -> Vec<Vec<String>> {
     let pods =
         states.then.list("pods", Some(namespace), None).filter_map(|entry| (states.open)(&entry.object));
     let name = |volume: &Value| str_at(volume, "persistentVolumeClaim.claimName").to_owned();
     pods.map(|pod| list_at(&pod, "spec.volumes").iter().map(name).collect()).collect()
-}
-
-/// The volumes of a pod must show one instant, so all of them get their backups if one does.
-fn keep_together(claims: &mut [RestoredClaim], pods: &[BTreeSet<String>]) {
-    let gets_backup = |claim: &&RestoredClaim| claim.volume.is_some() && claim.source == DataSource::Backup;
-    let mut open = Vec::from_iter(claims.iter().filter(gets_backup).map(|claim| claim.name.clone()));
-    while let Some(name) = open.pop() {
-        let partners = BTreeSet::from_iter(pods.iter().filter(|own| own.contains(&name)).flatten());
-        for claim in claims.iter_mut().filter(|claim| partners.contains(&claim.name)) {
-            if matches!(claim.source, DataSource::Kept(_) | DataSource::Returning(_)) {
-                claim.source = DataSource::Backup;
-                open.push(claim.name.clone());
-            }
-        }
-    }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_objects::copies::Place;
 use api_objects::directories::{self, Data, HOSTNAME, PROVISIONED_BY, ROOT, USED};
+use api_objects::kept::{FORMER, Lineage};
 use api_objects::provisioning;
 use api_objects::volume_backups::{STATUS, Status};
 use command::failure::Failure;
@@ -64,16 +65,22 @@ impl Plan {
                     untouched += usize::from(place.is_some() && states.now.entry(key).is_some());
                     // The claim of an ephemeral volume lives no longer than its pod.
                     let mut owners = claim["metadata"]["ownerReferences"].as_array().into_iter().flatten();
-                    if with_data && !owners.any(|owner| owner["kind"] == "Pod") {
-                        if place.is_some() {
-                            check_home(key, &was, states, past)?;
-                            // They are about missing data, which the backup replaces.
-                            self.warnings.truncate(before);
-                        }
-                        let (name, volume) = (key.name.to_string(), place.map(|place| place.volume));
-                        let spec = claim["spec"].clone();
-                        self.claims.push(RestoredClaim { name, volume, spec, source: Default::default() });
+                    if owners.any(|owner| owner["kind"] == "Pod") {
+                        continue;
                     }
+                    if with_data && place.is_some() {
+                        check_home(key, &was, states, past)?;
+                        // They are about missing data, which the backup replaces.
+                        self.warnings.truncate(before);
+                    }
+                    self.claims.push(RestoredClaim {
+                        name: key.name.to_string(),
+                        volume: place.map(|place| place.volume),
+                        spec: claim["spec"].clone(),
+                        then: Lineage::of(&was),
+                        partners: Vec::new(),
+                        data: None,
+                    });
                 }
                 (VOLUMES, Some(volume))
                     if states.now.entry(key).is_none() && is_deleted_with_claim(&volume) =>
@@ -181,7 +188,7 @@ fn with_data_of(was: &Value, last: &Value) -> Value {
     if last["spec"]["capacity"] != was["spec"]["capacity"] {
         volume["spec"]["capacity"] = last["spec"]["capacity"].clone();
     }
-    for name in [USED, STATUS] {
+    for name in [USED, STATUS, FORMER] {
         if let Some(value) = directories::annotation(last, name) {
             volume["metadata"]["annotations"][name] = value.into();
         }
@@ -196,7 +203,7 @@ fn volume_of(claim: &Value, states: States<'_>) -> Option<Value> {
 }
 
 /// Whether the namespace of a claim is the one that it had. A later one with that name may belong to another tenant.
-fn is_at_home(claim: &Key, States { now, then, .. }: States<'_>, past: &dyn Past) -> bool {
+pub(super) fn is_at_home(claim: &Key, States { now, then, .. }: States<'_>, past: &dyn Past) -> bool {
     let uid =
         |view: &View| view.find("namespaces", "", &claim.namespace).map(|entry| entry.object.uid.clone());
     uid(now).is_none()

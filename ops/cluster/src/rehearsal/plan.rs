@@ -172,21 +172,14 @@ impl<'a> Plan<'a> {
             self.effect(key, &effect);
             return Fate::LeftOut;
         }
+        // Without its record, the pods of a copy would ask a public registry for the name of a pushed image.
+        let has_nodes = !matches!(self.data, VolumeData::Simulated);
         let record =
             Record::of(object).filter(|record| &*key.namespace == "kube-system" && record.orphaned.is_none());
-        if let Some(Record { image, .. }) = record {
-            let owner = if image.namespace.is_empty() { "all namespaces" } else { &image.namespace };
-            let what = format!(
-                "the record of the pushed image {} for {owner}, which is not in the backups",
-                image.name
-            );
-            self.change(
-                key,
-                &format!(
-                    "is left out: it is {what}; pods ask a registry for that name until you push or load it"
-                ),
-            );
-            self.effect(key, &format!("is {what}; push it again unless one of its nodes still has its disk"));
+        if let Some(mut record) = record.filter(|_| has_nodes) {
+            (record.image.nodes, record.replaced, record.backup) = Default::default();
+            object["data"] = record.config_map(&key.name)["data"].take();
+            return Fate::Kept;
         }
         match (&*key.namespace, &*key.name) {
             ("kube-system", apiserver::SETTINGS_NAME) => {

@@ -2,6 +2,7 @@
 
 use api_objects::copies::{LOCK, Place};
 use api_objects::directories::{self, HOSTNAME, annotation};
+use api_objects::kept::FORMER;
 use api_objects::provisioning::{FILLED_BY, SELECTED_NODE};
 use api_objects::rehearsal::ALLOW;
 use api_objects::tree::{at, remove, set, str_at};
@@ -58,7 +59,7 @@ impl Plan<'_> {
             set(volume, "spec.nodeAffinity.required.nodeSelectorTerms", json!([term]));
         }
         directories::unmark(volume);
-        unannotate(volume, &[LOCK, STATUS]);
+        unannotate(volume, &[FORMER, LOCK, STATUS]);
         self.volumes += 1;
         Fate::Kept
     }

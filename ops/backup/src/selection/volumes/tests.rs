@@ -5,12 +5,14 @@ use std::sync::Arc;
 use access::seal::{Keyring, SystemRandom};
 use api_objects::copies::OPERATION;
 use api_objects::directories::{KEPT, PROVISIONER};
+use api_objects::images::{self, Image, Record};
+use api_objects::kept::{CopyAt, FormerCopy};
 use api_objects::{kept, volume_backups};
 use json_tree::json;
 use raft_store::{Object, Revision};
 
 use super::*;
-use crate::selection::{Bound, Selection};
+use crate::selection::{Selection, Sources};
 
 type Stored = (Key, Value);
 
@@ -23,7 +25,10 @@ fn claim(uid: &str, volume: &str) -> Stored {
 }
 
 fn node(kept: &str) -> Stored {
-    (Key::new("nodes", "", "n"), json!({"metadata": {"annotations": {KEPT: kept}}}))
+    (
+        Key::new("nodes", "", "n"),
+        json!({"metadata": {"annotations": {KEPT: kept}}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}),
+    )
 }
 
 fn volume(provisioner: &str, policy: &str, claim: &str) -> Stored {
@@ -80,7 +85,14 @@ fn plan_after(selection: &Selection, [then, deleted, now]: [&[Stored]; 3]) -> Re
     let (now, then) = (view(now), view(then));
     let states =
         States { now: &now, then: &then, open: &|object| serde_json::from_slice(&object.bytes.read()).ok() };
-    selection.plan(states, &view(deleted), &Arc::new(Keyring::generate(&mut SystemRandom)))
+    let moment =
+        restore_plan::Moment { at: Some(jiff::Timestamp::constant(5, 0)), revision: Some(7), named: None };
+    let backup_of = &|record: &Record| record.image.digest.ends_with("saved").then(|| "/b".into());
+    selection.plan(
+        states,
+        &Sources { moment, past: &view(deleted), backup_of },
+        &Arc::new(Keyring::generate(&mut SystemRandom)),
+    )
 }
 
 /// Checks whether the volume is written, and a part of the warnings or of the refusal.
@@ -147,7 +159,7 @@ fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
 #[test]
 fn a_copy_comes_back_like_a_directory_and_names_its_backup() {
     let (key, mut copy) = volume(PROVISIONER, "Delete", "a");
-    Place { volume: "pvc-a".into(), copy: Some("first".into()) }.assign(&mut copy, "n");
+    Place::parse("pvc-a_first").expect("a place").assign(&mut copy, "n");
     check(&(key.clone(), copy.clone()), &[node("pvc-a")], true, "");
     check(&(key.clone(), copy.clone()), &[node("")], true, "To continue with an empty volume");
     let last = json!({
@@ -256,16 +268,21 @@ fn sources(volumes: &str, changes: &str) -> String {
     let mut now = then.clone();
     let mut listed = Vec::new();
     for ((name, word), changed) in ["a", "b"].into_iter().zip(volumes.split(' ')).zip(changes.split(' ')) {
-        let place = |copy: &str| Place { volume: format!("pvc-{name}"), copy: Some(copy.to_owned()) };
-        let own = (Key::new(CLAIMS, "shop", name), claim(name, &place("").volume).1);
-        let mut stored = (Key::new(VOLUMES, "", place("").volume), volume(PROVISIONER, "Delete", name).1);
-        stored.1["metadata"]["name"] = place("").volume.into();
+        let place = |copy: &str| Place::parse(&format!("pvc-{name}_{copy}")).expect("a place");
+        let own = (Key::new(CLAIMS, "shop", name), claim(name, &place("first").volume).1);
+        let mut stored =
+            (Key::new(VOLUMES, "", place("first").volume.as_str()), volume(PROVISIONER, "Delete", name).1);
+        stored.1["metadata"]["name"] = place("first").volume.as_str().into();
         place("first").assign(&mut stored.1, "n");
         then.extend([own.clone(), stored.clone()]);
         place(word.trim_end_matches(['!', '>']))
             .assign(&mut stored.1, if word.ends_with('>') { "m" } else { "n" });
         if word.contains('!') {
-            [7, 9].into_iter().for_each(|revision| kept::record_undo(&mut stored.1, revision));
+            let at = CopyAt { host: "n".to_owned(), copy: place("first").copy };
+            kept::record_former(
+                &mut stored.1,
+                FormerCopy { at, until: second(8), rewound_to: None, undo_revision: Some(7) },
+            );
         }
         now.extend([own, stored].into_iter().filter(|_| !word.ends_with('-')));
         listed.extend(changed.parse().ok().map(|changed| (place("first"), second(changed))));
@@ -274,15 +291,12 @@ fn sources(volumes: &str, changes: &str) -> String {
     node.1["metadata"]["annotations"][kept::COPIES] =
         json!(kept::listing(listed.iter().map(|(place, time)| (place, *time))));
     now.push(node);
-    let mut plan = plan(&shop(true), &then, &now).expect("a plan");
-    let states = States {
-        now: &view(&now),
-        then: &view(&then),
-        open: &|object| serde_json::from_slice(&object.bytes.read()).ok(),
-    };
-    plan.choose_sources("shop", Bound { time: second(5), revision: Some(7) }, states);
+    let plan = plan(&shop(true), &then, &now).expect("a plan");
     let word = |claim: &RestoredClaim| {
-        format!("{:?}", claim.source).chars().take_while(char::is_ascii_alphabetic).collect::<String>()
+        format!("{:?}", claim.data.as_ref().expect("a choice"))
+            .chars()
+            .take_while(char::is_ascii_alphabetic)
+            .collect::<String>()
     };
     Vec::from_iter(plan.claims.iter().map(word)).join(" ") + &"!".repeat(plan.warnings.len())
 }
@@ -290,18 +304,54 @@ fn sources(volumes: &str, changes: &str) -> String {
 #[test]
 fn a_kept_copy_is_restored_if_it_is_the_data_of_the_moment_or_what_a_restore_has_replaced() {
     for (case, volumes, changes, expected) in [
-        ("deleted without a later write", "first- first-", "5 1", "Returning Returning"),
-        ("one of them was written later", "first- first-", "6 1", "Backup Backup"),
-        ("one of them has expired", "first- first-", "1 -", "Backup Backup"),
-        ("in use again", "first first", "1 1", "Backup Backup"),
+        ("deleted without a later write", "first- first-", "5 1", "Unchanged Unchanged"),
+        ("one of them was written later", "first- first-", "6 1", "Undecided Undecided"),
+        ("one of them has expired", "first- first-", "1 -", "Undecided Undecided"),
+        ("in use again", "first first", "1 1", "Undecided Undecided"),
         ("replaced without a later write", "new new", "1 1", "Kept Kept"),
-        ("replaced after a later write", "new new", "6 6", "Backup Backup"),
-        ("moved", "new> new>", "1 1", "Backup Backup"),
+        ("replaced after a later write", "new new", "6 6", "Undecided Undecided"),
+        ("moved", "new> new>", "1 1", "Kept Kept"),
         ("an undo has the last writes", "new! new!", "6 6", "Kept Kept"),
-        ("an undo leaves other claims alone", "new! first", "6 -", "Kept Present"),
-        ("an undo is repeated", "first! first!", "- -", "Present Present"),
-        ("an undo comes too late", "new! new!", "6 -", "Backup Backup!!"),
+        ("an undo leaves other claims alone", "new! first", "6 -", "Kept Left"),
+        ("an undo is repeated", "first! first!", "- -", "Left Left"),
+        ("an undo comes too late", "new! new!", "6 -", "Undecided Undecided!!"),
     ] {
         assert_eq!(sources(volumes, changes), expected, "{case}");
+    }
+}
+
+/// Checks the image `app:1` after a restore of the namespace: its digest, the digests that its nodes keep for an undo, and a part of
+/// the warnings. Only a digest that ends with `saved` is in the backups.
+#[test]
+fn the_name_of_an_image_goes_back_with_its_namespace() {
+    let key = Key::new("configmaps", "kube-system", format!("{}app", images::prefix("shop")));
+    let pushed = |digest: &str, uid: &str| {
+        let image = Image {
+            name: "app:1".into(),
+            digest: digest.into(),
+            nodes: vec!["n".into()],
+            ..Image::default()
+        };
+        let mut map = Record { image, namespace_uid: uid.into(), ..Record::default() }.config_map(&key.name);
+        map["metadata"]["uid"] = "record".into();
+        (key.clone(), map)
+    };
+    for (case, then, now, expected, warning) in [
+        ("unchanged", "old", vec![namespace("1"), pushed("old", "1")], None, ""),
+        ("pushed again", "saved", vec![namespace("1"), pushed("new", "1")], Some("saved new"), ""),
+        ("without a backup", "old", vec![namespace("1"), pushed("new", "1")], None, "keeps its later image"),
+        ("removed", "saved", vec![namespace("1")], Some("saved"), ""),
+        ("lost", "old", vec![], Some("old"), "lacks its pushed image"),
+        ("another tenant has the namespace", "saved", vec![namespace("2"), pushed("new", "2")], None, ""),
+    ] {
+        let plan = plan(&shop(false), &[namespace("1"), pushed(then, "1")], &now).expect("a plan");
+        let written = plan.transaction.operations.iter().find_map(|operation| match operation {
+            Operation::Put(object) => Record::of(&serde_json::from_slice(&object.bytes.read()).ok()?),
+            Operation::Delete(_) => None,
+        });
+        let digests = written.map(|record| Vec::from_iter(record.kept().map(|(digest, _)| digest)).join(" "));
+        let said = plan.warnings.concat();
+        assert_eq!(digests.as_deref(), expected, "{case}");
+        assert!(said.contains(warning) && said.is_empty() == warning.is_empty(), "{case}: {said}");
     }
 }

@@ -1,0 +1,321 @@
+//! The blobs of pushed images in a destination of backups. Their records are ConfigMaps, and so in the backups of the objects.
+//!
+//! | Path below `images/KEY` | Content |
+//! |---|---|
+//! | `blobs/DIGEST/N` | the Nth part of a blob, encrypted |
+//! | `manual/NAME` | the blobs that the manual backup NAME needs |
+//! | `unused/DIGEST.SECOND` | since this time, no image has needed the blob |
+//!
+//! `KEY` identifies the password, so clusters that share a destination never remove or mistake each other's files. Blobs are
+//! compressed and immutable already, so the format of restic would add nothing, and would need a copy of each image on the disk of
+//! a server. All functions block.
+
+mod retention;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use api_objects::images::{self, Blob, PUSHED, Record};
+use api_objects::volume_backups::SECRET;
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::{digest, hmac};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use command::failure::{Failure, Step as _};
+use json_tree::Value;
+use raft_store::{Key, Object, View};
+use serde::{Deserialize, Serialize};
+
+use crate::folder::failed;
+use crate::tree::Tree;
+
+/// A server holds one part of each blob in memory that it transfers, and an object store charges for each request.
+pub const PART_BYTES: u64 = 8 << 20;
+/// What the encryption adds to a part: its nonce and its tag.
+const SEAL_BYTES: u64 = NONCE_LEN as u64 + 16;
+const SYSTEM: &str = "kube-system";
+const BLOBS: &str = "blobs";
+const MANUAL: &str = "manual";
+/// The file of [`OfRestoredCluster`] in the directory of the store.
+const NOTE: &str = "restored-images.json";
+
+/// Encrypts the blobs. It opens nothing else.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ImageKey([u8; 32]);
+
+/// The blobs of one cluster in one destination.
+#[derive(Clone)]
+pub struct ImageBackups {
+    tree: Tree,
+    key: ImageKey,
+}
+
+/// The size of each part in a destination, by the digits of its blob's digest and its number.
+#[derive(Default)]
+pub struct StoredBlobs(BTreeMap<String, BTreeMap<u64, u64>>);
+
+/// Writes one blob, part by part.
+pub struct BlobWriter {
+    backups: ImageBackups,
+    blob: Blob,
+    written: u64,
+    hash: digest::Context,
+}
+
+/// The note of `kontiki restore --cluster` for the first server. The destination may be a copy of the one that the records name,
+/// and a copy of a cluster lacks the password of its original.
+#[derive(Serialize, Deserialize)]
+pub struct OfRestoredCluster {
+    /// The directory or URL.
+    pub destination: PathBuf,
+    /// Opens the blobs.
+    pub key: ImageKey,
+    /// The names of the records whose images are there.
+    pub records: BTreeSet<String>,
+}
+
+/// The records of the pushed images of a namespace.
+pub fn records(view: &View, namespace: &str, open: &dyn Fn(&Object) -> Option<Value>) -> Vec<(Key, Record)> {
+    with_prefix(view, &images::prefix(namespace), open)
+}
+
+/// The records of all pushed images whose namespaces exist.
+pub fn all_records(view: &View, open: &dyn Fn(&Object) -> Option<Value>) -> Vec<Record> {
+    all_with_keys(view, open).into_iter().map(|(_, record)| record).collect()
+}
+
+/// The same with their keys.
+pub fn all_with_keys(view: &View, open: &dyn Fn(&Object) -> Option<Value>) -> Vec<(Key, Record)> {
+    let is_live = |record: &Record| match record.image.namespace.as_str() {
+        "" => true,
+        name => view.find("namespaces", "", name).is_some_and(|entry| record.belongs_to(&entry.object.uid)),
+    };
+    with_prefix(view, PUSHED, open).into_iter().filter(|(_, record)| is_live(record)).collect()
+}
+
+fn with_prefix(view: &View, prefix: &str, open: &dyn Fn(&Object) -> Option<Value>) -> Vec<(Key, Record)> {
+    let maps = view.list("configmaps", Some(SYSTEM), Some((SYSTEM, prefix))).map(|entry| &entry.object);
+    let maps = maps.take_while(|map| map.key.name.starts_with(prefix));
+    maps.filter_map(|map| Some((map.key.clone(), Record::of(&open(map)?)?))).collect()
+}
+
+/// The password of the volumes and images in their Secret.
+pub fn password(secret: &Value) -> Option<String> {
+    let text = String::from_utf8(STANDARD.decode(secret["data"]["password"].as_str()?).ok()?).ok()?;
+    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+impl ImageKey {
+    /// The password is random and long, so it needs no slow hash function. Existing backups can be read only while this function
+    /// stays as it is.
+    pub fn derive(password: &str) -> Self {
+        let tag =
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes()), b"kontiki pushed images");
+        Self(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+
+    /// The key of the cluster with this state, if it has a password.
+    pub fn in_state(view: &View, open: &dyn Fn(&Object) -> Option<Value>) -> Option<Self> {
+        Some(Self::derive(&password(&open(&view.find("secrets", SYSTEM, SECRET)?.object)?)?))
+    }
+
+    fn cipher(&self) -> LessSafeKey {
+        LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &self.0).expect("the key has 256 bits"))
+    }
+}
+
+impl ImageBackups {
+    /// Nothing is read yet.
+    pub fn new(destination: &Path, key: ImageKey) -> Self {
+        let id = hexadecimal(&digest::digest(&digest::SHA256, &key.0).as_ref()[..8]);
+        Self { tree: Tree(destination.join("images").join(id)), key }
+    }
+
+    /// Where its files are.
+    pub fn folder(&self) -> &Path {
+        &self.tree.0
+    }
+
+    /// Lists all blobs.
+    pub fn stored(&self) -> Result<StoredBlobs, Failure> {
+        let mut stored = StoredBlobs::default();
+        for file in self.explained(self.tree.list(BLOBS))? {
+            if let [_, digits, number] = file.path.split('/').collect::<Vec<_>>()[..]
+                && let Ok(number) = number.parse()
+            {
+                stored.0.entry(digits.to_owned()).or_default().insert(number, file.bytes);
+            }
+        }
+        Ok(stored)
+    }
+
+    /// Begins a blob. What an interrupted attempt has left is overwritten.
+    pub fn writer(&self, blob: &Blob) -> BlobWriter {
+        BlobWriter {
+            backups: self.clone(),
+            blob: blob.clone(),
+            written: 0,
+            hash: digest::Context::new(&digest::SHA256),
+        }
+    }
+
+    /// Reads and decrypts one of the [`parts`] of a blob.
+    pub fn read(&self, blob: &Blob, number: u64) -> Result<Vec<u8>, Failure> {
+        let path = path(blob, number);
+        let opened = self.tree.read(&path, None).and_then(|sealed| {
+            let damaged = || {
+                io::Error::new(ErrorKind::InvalidData, format!("{path} has other content than was written"))
+            };
+            let (nonce, rest) = sealed.split_at_checked(NONCE_LEN).ok_or_else(damaged)?;
+            let (nonce, mut part) =
+                (Nonce::try_assume_unique_for_key(nonce).map_err(|_| damaged())?, rest.to_vec());
+            let length = self
+                .key
+                .cipher()
+                .open_in_place(nonce, Aad::from(&path), &mut part)
+                .map_err(|_| damaged())?
+                .len();
+            part.truncate(length);
+            Ok(part)
+        });
+        self.explained(opened)
+    }
+
+    /// Reads a whole blob, and compares it with its digest.
+    pub fn verify(&self, blob: &Blob) -> Result<(), Failure> {
+        let mut hash = digest::Context::new(&digest::SHA256);
+        (0..parts(blob)).try_for_each(|number| self.read(blob, number).map(|part| hash.update(&part)))?;
+        self.explained(check_digest(blob, hash))
+    }
+
+    /// Keeps blobs for as long as the manual backup with this name exists.
+    pub fn pin(&self, backup: &str, blobs: &BTreeSet<Blob>) -> Result<(), Failure> {
+        let text = serde_json::to_vec(blobs).expect("texts and numbers");
+        self.explained(self.tree.put(&format!("{MANUAL}/{backup}"), &text))
+    }
+
+    fn pinned(&self, backup: &str) -> io::Result<BTreeSet<Blob>> {
+        Ok(serde_json::from_slice(&self.tree.read(&format!("{MANUAL}/{backup}"), None)?)?)
+    }
+
+    fn explained<T>(&self, result: io::Result<T>) -> Result<T, Failure> {
+        result.map_err(|error| failed(&self.tree.0, &error))
+    }
+}
+
+impl OfRestoredCluster {
+    /// Writes the note into the directory of a new store.
+    pub fn leave(&self, server_dir: &Path) -> Result<(), Failure> {
+        let text = serde_json::to_string(self).step("cannot encode the request for the first start")?;
+        command::private_file::write_private(&server_dir.join(NOTE), &text)
+    }
+
+    /// `None` if this server has no images to restore.
+    pub fn read(server_dir: &Path) -> Result<Option<Self>, Failure> {
+        let what = format!("cannot read {}", server_dir.join(NOTE).display());
+        match std::fs::read(server_dir.join(NOTE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => serde_json::from_slice(&read.step(&what)?).step(&what),
+        }
+    }
+
+    /// Removes the note with its key, once the images are restored.
+    pub fn remove(server_dir: &Path) {
+        if let Err(error) = std::fs::remove_file(server_dir.join(NOTE)) {
+            tracing::warn!(%error, "cannot remove {NOTE}");
+        }
+    }
+}
+
+impl StoredBlobs {
+    /// Whether the destination has no blob.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether each part of a blob exists with its length.
+    pub fn has(&self, blob: &Blob) -> bool {
+        let is_whole = |found: &BTreeMap<u64, u64>| {
+            (0..parts(blob))
+                .all(|number| found.get(&number) == Some(&(part_bytes(blob, number) + SEAL_BYTES)))
+        };
+        self.0.get(digits(blob)).is_some_and(is_whole)
+    }
+
+    /// Whether all blobs of an image exist.
+    pub fn has_image(&self, record: &Record) -> bool {
+        record.blobs.iter().all(|blob| self.has(blob))
+    }
+
+    /// Notes a blob that was written after the list.
+    pub fn add(&mut self, blob: &Blob) {
+        let all = (0..parts(blob)).map(|number| (number, part_bytes(blob, number) + SEAL_BYTES));
+        self.0.insert(digits(blob).to_owned(), all.collect());
+    }
+}
+
+impl BlobWriter {
+    /// The length of the next part; `None` once the blob is complete.
+    pub fn wanted(&self) -> Option<usize> {
+        (self.written < parts(&self.blob)).then(|| part_bytes(&self.blob, self.written) as usize)
+    }
+
+    /// Writes the next part. The last one is refused unless all match the digest, so a node cannot put other bytes into a backup.
+    pub fn write(&mut self, mut part: Vec<u8>) -> Result<(), Failure> {
+        assert_eq!(Some(part.len()), self.wanted());
+        let (Self { backups, blob, written, hash }, mut nonce) = (self, [0; NONCE_LEN]);
+        let path = path(blob, *written);
+        hash.update(&part);
+        *written += 1;
+        let mut writing = || {
+            if *written == parts(blob)
+                && let Err(error) = check_digest(blob, hash.clone())
+            {
+                // Another server may have written the blob meanwhile, of which this one has replaced parts.
+                (0..*written).try_for_each(|number| backups.tree.remove(&self::path(blob, number)))?;
+                return Err(error);
+            }
+            aws_lc_rs::rand::fill(&mut nonce).map_err(io::Error::other)?;
+            let (cipher, once) = (backups.key.cipher(), Nonce::assume_unique_for_key(nonce));
+            cipher.seal_in_place_append_tag(once, Aad::from(&path), &mut part).map_err(io::Error::other)?;
+            backups.tree.put_leaving_room(&path, &[&nonce[..], &part].concat())
+        };
+        let written = writing();
+        backups.explained(written)
+    }
+}
+
+/// The number of parts of a blob. An empty one has one too.
+pub fn parts(blob: &Blob) -> u64 {
+    blob.size.div_ceil(PART_BYTES).max(1)
+}
+
+/// Two digits for each byte.
+pub fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn part_bytes(blob: &Blob, number: u64) -> u64 {
+    blob.size.saturating_sub(number * PART_BYTES).min(PART_BYTES)
+}
+
+fn digits(blob: &Blob) -> &str {
+    blob.digest.trim_start_matches("sha256:")
+}
+
+fn path(blob: &Blob, number: u64) -> String {
+    format!("{BLOBS}/{}/{number}", digits(blob))
+}
+
+fn check_digest(blob: &Blob, hash: digest::Context) -> io::Result<()> {
+    if hexadecimal(hash.finish().as_ref()) == digits(blob) {
+        return Ok(());
+    }
+    Err(io::Error::new(
+        ErrorKind::InvalidData,
+        format!("the bytes of {} do not match that digest", blob.digest),
+    ))
+}

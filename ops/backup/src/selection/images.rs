@@ -1,0 +1,66 @@
+//! Reads and writes the records of the pushed images of a restore. They are in the transaction of the objects, so no pod
+//! starts before the name of its image has a meaning.
+
+use api_objects::images::{self, Record};
+use command::failure::Failure;
+use jiff::Timestamp;
+use raft_store::{Key, View};
+use restore_plan::{ImageChoice, ImageStates};
+
+use super::volumes::tree;
+use super::{Encoder, NAMESPACES, Plan, Sources, States, new_uid};
+
+/// What exists of the images that the namespace had; with `named`, of those that this object uses.
+pub(super) fn states(
+    namespace: &str,
+    named: Option<&Key>,
+    sources: &Sources<'_>,
+    states: States<'_>,
+) -> Vec<(Key, ImageStates)> {
+    let uid = |view: &View| view.find(NAMESPACES, "", namespace).map(|entry| entry.object.uid.to_string());
+    let Some(uid_then) = uid(states.then) else { return Vec::new() };
+    let uid_after = uid(states.now).unwrap_or_else(|| uid_then.clone());
+    let used = named.map(|key| images::named_in(&tree(states, states.then, key).unwrap_or_default()));
+    let [mut then, mut now] =
+        [states.then, states.now].map(|view| crate::images::records(view, namespace, states.open));
+    then.retain(|(_, record)| {
+        record.belongs_to(&uid_then) && used.as_ref().is_none_or(|used| record.is_among(used))
+    });
+    now.retain(|(_, record)| record.belongs_to(&uid_after));
+    let described = |(key, mut then): (Key, Record)| {
+        if !then.belongs_to(&uid_after) {
+            then.pass_to(&uid_after);
+        }
+        let others = now.iter().map(|(_, record)| record);
+        let own = now.iter().find(|(other, _)| *other == key).map(|(_, record)| record.clone());
+        let backup = (sources.backup_of)(&then);
+        (key, ImageStates::new(then, own, others, backup))
+    };
+    then.into_iter().map(described).collect()
+}
+
+impl Plan {
+    pub(super) fn write_images(
+        &mut self,
+        images: &[(Key, ImageChoice)],
+        time: Timestamp,
+        encoder: &mut Encoder<'_>,
+    ) -> Result<(), Failure> {
+        let states = encoder.states;
+        for (key, choice) in images {
+            let (stored, wanted) = (tree(states, states.now, key), choice.record_at(time));
+            let Some(record) =
+                wanted.filter(|record| stored.as_ref().and_then(Record::of).as_ref() != Some(record))
+            else {
+                continue;
+            };
+            let mut map = record.config_map(&key.name);
+            let [uid, created] = ["uid", "creationTimestamp"]
+                .map(|field| stored.as_ref().map(|stored| stored["metadata"][field].clone()));
+            map["metadata"]["uid"] = uid.unwrap_or_else(|| new_uid().into());
+            map["metadata"]["creationTimestamp"] = created.unwrap_or_else(|| format!("{time:.0}").into());
+            self.write(key, states.now.entry(key).map(AsRef::as_ref), Some(&encoder.encode(key, map)?));
+        }
+        Ok(())
+    }
+}

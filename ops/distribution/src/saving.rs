@@ -1,0 +1,277 @@
+//! Copies the pushed images from their nodes into the backups, and removes those that no backup needs any more.
+//!
+//! Each server has a directory of its own, which must be enough to restore the cluster, so each saves every image. For a bucket,
+//! the leader does. The record of an image then names the destination, so that an undelete and a verification know of it.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use api_objects::images::{Blob, Record};
+use command::failure::{Code, Failure, Step as _};
+use jiff::Timestamp;
+use kontiki_backup::files::is_url;
+use kontiki_backup::folder;
+use kontiki_backup::images::{self, ImageBackups, ImageKey, StoredBlobs};
+use kontiki_backup::schedule::{Backups, SavedImages, Schedule};
+use kontiki_volumes::backups::Password;
+use tokio::time::Instant;
+
+use crate::agents::Agent;
+use crate::cluster::Cluster;
+use crate::records::{Known, Stored};
+
+/// The time until an image is tried again whose nodes or destination have failed.
+const RETRY: Duration = Duration::from_secs(30);
+
+/// What this server knows about the destination of one schedule.
+struct Saver<'a> {
+    cluster: &'a Cluster,
+    schedule: Schedule,
+    backups: ImageBackups,
+    /// `None` if the credentials allow only writes. The records then say what is saved.
+    stored: Option<StoredBlobs>,
+    /// The digests of the images whose blobs have no note that they are unused.
+    marked: BTreeSet<String>,
+    next_sweep: Instant,
+}
+
+/// Why an image was not saved.
+enum Unsaved {
+    /// The finding `ImageLost` reports that, if it lasts.
+    Nodes(String),
+    Destination(Failure),
+}
+
+/// Follows the schedule for as long as it is polled.
+pub(crate) async fn follow(cluster: &Cluster, reports: &Backups) {
+    let (mut known, mut saver) = (Known::default(), None);
+    loop {
+        let seen = known.refresh(&cluster.state());
+        let result = step(cluster, &known, &mut saver).await;
+        let pause = match &result {
+            Ok(true) => {
+                saver.as_ref().map(|saver| saver.next_sweep.saturating_duration_since(Instant::now()))
+            }
+            Ok(false) | Err(_) => Some(RETRY),
+        };
+        if let (None, Err(failure)) = (reports.images_failure(), &result) {
+            tracing::warn!(failure = failure.summary(), "cannot back up the pushed images, retrying");
+        }
+        reports.set_images_failure(result.err());
+        cluster.await_change(seen, pause).await;
+    }
+}
+
+/// Saves the images of a manual backup, and keeps them for as long as it exists.
+pub(crate) async fn save_manual(
+    cluster: &Cluster,
+    (dir, name): (&Path, &str),
+    records: Vec<Record>,
+) -> Result<SavedImages, Failure> {
+    let backups = ImageBackups::new(dir, establish_key(cluster).await?);
+    let mut stored = list(&backups).await?.unwrap_or_default();
+    let (mut saved, mut blobs) = (SavedImages::default(), BTreeSet::new());
+    for record in &records {
+        match save(cluster, (&backups, &mut stored), record).await {
+            Ok(()) => {
+                saved.digests.push(record.image.digest.clone());
+                blobs.extend(record.blobs.iter().cloned());
+            }
+            Err(Unsaved::Nodes(why)) => saved.missing.push(format!("{}: {why}", record.label())),
+            Err(Unsaved::Destination(failure)) => return Err(failure),
+        }
+    }
+    let name = name.to_owned();
+    blocking(move || backups.pin(&name, &blobs)).await?;
+    // As for volumes, a manual backup does not hide those of the schedule.
+    if Schedule::of(&cluster.store.view()).is_ok_and(|schedule| schedule.is_none()) {
+        let all = Vec::from_iter(crate::records::all(&cluster.state()));
+        for one in all.iter().filter(|one| stored.has_image(&one.record)) {
+            note(cluster, one, Some(dir)).await;
+        }
+    }
+    Ok(saved)
+}
+
+/// Returns whether all images are saved.
+async fn step<'a>(
+    cluster: &'a Cluster,
+    known: &Known,
+    saver: &mut Option<Saver<'a>>,
+) -> Result<bool, Failure> {
+    let state = cluster.state();
+    // The restore of a lost cluster needs the password, also if only a later manual backup has the images.
+    let key = match state.image_key() {
+        None if known.all().next().is_some() => Some(establish_key(cluster).await?),
+        key => key,
+    };
+    let is_in_charge = |schedule: &Schedule| !is_url(&schedule.directory) || cluster.store.term().is_some();
+    let schedule = Schedule::of(&state.view).ok().flatten().filter(is_in_charge);
+    let live = Vec::from_iter(known.all().filter(|one| !one.is_orphan(&state)));
+    drop(state);
+    let Some((schedule, key)) = schedule.zip(key) else {
+        *saver = None;
+        return Ok(true);
+    };
+    let working = match saver.take().filter(|saver| saver.schedule == schedule) {
+        Some(own) => own,
+        None => Saver::new(cluster, schedule, key).await?,
+    };
+    let working = saver.insert(working);
+    if working.next_sweep <= Instant::now() {
+        working.next_sweep = Instant::now() + working.schedule.sweep_every();
+        if let Err(failure) = working.sweep(known).await {
+            tracing::warn!(failure = failure.summary(), "cannot remove old backups of pushed images");
+        }
+    }
+    working.save_all(&live).await
+}
+
+impl<'a> Saver<'a> {
+    async fn new(cluster: &'a Cluster, schedule: Schedule, key: ImageKey) -> Result<Self, Failure> {
+        let backups = ImageBackups::new(&schedule.directory, key);
+        let (stored, next_sweep) = (list(&backups).await?, Instant::now() + schedule.first_sweep_after());
+        Ok(Self { cluster, schedule, backups, stored, marked: BTreeSet::new(), next_sweep })
+    }
+
+    async fn save_all(&mut self, live: &[&Stored]) -> Result<bool, Failure> {
+        let (directory, mut is_complete) = (self.schedule.directory.clone(), true);
+        for one in live {
+            let is_noted = one.record.backup.as_ref() == Some(&directory);
+            match self.save(&one.record, is_noted).await {
+                Ok(()) if is_noted || self.cluster.store.term().is_none() => {}
+                Ok(()) => is_complete &= note(self.cluster, one, Some(&directory)).await,
+                Err(Unsaved::Nodes(why)) => {
+                    tracing::debug!(image = one.record.label(), why, "cannot back up a pushed image");
+                    is_complete = false;
+                }
+                Err(Unsaved::Destination(failure)) => return Err(failure),
+            }
+        }
+        Ok(is_complete)
+    }
+
+    async fn save(&mut self, record: &Record, is_noted: bool) -> Result<(), Unsaved> {
+        let Some(stored) = &mut self.stored else {
+            return if is_noted {
+                Ok(())
+            } else {
+                save(self.cluster, (&self.backups, &mut StoredBlobs::default()), record).await
+            };
+        };
+        if !self.marked.contains(&record.image.digest) && record.blobs.iter().any(|blob| stored.has(blob)) {
+            let (backups, blobs) = (self.backups.clone(), record.blobs.clone());
+            blocking(move || backups.mark_used(&blobs)).await.map_err(Unsaved::Destination)?;
+        }
+        self.marked.insert(record.image.digest.clone());
+        save(self.cluster, (&self.backups, stored), record).await
+    }
+
+    /// Also notices blobs that were removed from the destination, which the next step saves again.
+    async fn sweep(&mut self, known: &Known) -> Result<(), Failure> {
+        self.stored = list(&self.backups).await?;
+        if self.stored.as_ref().is_none_or(StoredBlobs::is_empty) {
+            return Ok(());
+        }
+        let state = self.cluster.current().await.step("cannot read the pushed images")?;
+        let live = images::all_records(&state.view, &|object| state.open(object));
+        let (cluster, Schedule { directory, keep, .. }) =
+            (folder::cluster_of(&state.view), self.schedule.clone());
+        drop(state);
+        self.marked = live
+            .iter()
+            .map(|record| record.image.digest.clone())
+            .filter(|one| self.marked.contains(one))
+            .collect();
+        let (used, backups) =
+            (live.into_iter().flat_map(|record| record.blobs).collect(), self.backups.clone());
+        let left = blocking(move || {
+            let mut objects = folder::list(&directory)?;
+            objects.retain(|backup| backup.cluster == cluster);
+            backups.sweep(&used, &objects, keep, Timestamp::now())
+        });
+        let left = self.stored.insert(left.await?);
+        let is_gone = |one: &&Stored| {
+            one.record.backup.as_ref() == Some(&self.schedule.directory) && !left.has_image(&one.record)
+        };
+        // The record of a live image keeps its note, so that a verification reports the loss.
+        for one in known.all().filter(|one| one.record.orphaned.is_some()).filter(is_gone) {
+            note(self.cluster, one, None).await;
+        }
+        Ok(())
+    }
+}
+
+/// Saves the blobs that the destination lacks.
+async fn save(
+    cluster: &Cluster,
+    (backups, stored): (&ImageBackups, &mut StoredBlobs),
+    record: &Record,
+) -> Result<(), Unsaved> {
+    for blob in &record.blobs {
+        if stored.has(blob) {
+            continue;
+        }
+        let mut result = Err(Unsaved::Nodes("no Ready node has it".to_owned()));
+        let ready = cluster.state().ready(&record.image.nodes);
+        for node in &ready {
+            result = save_blob(Agent { api: &cluster.api, node }, backups, blob).await;
+            if !matches!(result, Err(Unsaved::Nodes(_))) {
+                break;
+            }
+        }
+        result?;
+        stored.add(blob);
+    }
+    Ok(())
+}
+
+async fn save_blob(agent: Agent<'_>, backups: &ImageBackups, blob: &Blob) -> Result<(), Unsaved> {
+    let of_node = |refusal: crate::refusal::Refusal| Unsaved::Nodes(refusal.message);
+    let (mut reader, mut writer) = (agent.reader(&blob.digest).await.map_err(of_node)?, backups.writer(blob));
+    while let Some(length) = writer.wanted() {
+        let part = reader.next(length).await.map_err(of_node)?;
+        writer =
+            blocking(move || writer.write(part).map(|()| writer)).await.map_err(|failure| {
+                match failure.code() == Code::Damaged as u8 {
+                    true => Unsaved::Nodes(format!(
+                        "node {} has sent other bytes than {}",
+                        agent.node, blob.digest
+                    )),
+                    false => Unsaved::Destination(failure),
+                }
+            })?;
+    }
+    Ok(())
+}
+
+/// Records where the backup of an image is. Returns false if the record has changed, and so must be looked at again.
+async fn note(cluster: &Cluster, stored: &Stored, destination: Option<&Path>) -> bool {
+    let mut stored = stored.clone();
+    stored.record.backup = destination.map(PathBuf::from);
+    let written = stored.write(cluster).await;
+    written
+        .inspect_err(|error| tracing::debug!(%error, "failed to record the backup of a pushed image"))
+        .is_ok()
+}
+
+async fn establish_key(cluster: &Cluster) -> Result<ImageKey, Failure> {
+    Ok(ImageKey::derive(Password::establish(&cluster.client).await?.text()))
+}
+
+/// `None` if the credentials of a bucket allow only writes.
+async fn list(backups: &ImageBackups) -> Result<Option<StoredBlobs>, Failure> {
+    let backups = backups.clone();
+    match blocking(move || backups.stored()).await {
+        Err(failure) if failure.code() == Code::Permission as u8 => Ok(None),
+        listed => listed.map(Some),
+    }
+}
+
+/// Works on the files of backups in a thread that may block.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    tokio::task::spawn_blocking(work).await.step("the access to the backups was interrupted")?
+}
