@@ -37,6 +37,7 @@ mod member;
 mod monitoring;
 mod node;
 mod notify;
+mod plan;
 mod recover;
 mod rehearsal;
 mod restore;

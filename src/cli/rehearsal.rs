@@ -1,23 +1,24 @@
 //! What the commands that start a copy of a cluster share: their flags, the reading of the backup, and the new data directory.
 
-use std::collections::BTreeSet;
+mod choices;
+
 use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use command::failure::{Code, Failure, Step as _};
-use command::process::run;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::folder::LoadedState;
 use kontiki_backup::moment::Moment;
 use kontiki_backup::{history, selection};
 use kontiki_cluster::data_dir;
 use kontiki_cluster::rehearsal::{ClusterCopy, Original, VolumeData};
-use kontiki_volumes::backups::{Destination, Password, keep_named};
-use kontiki_volumes::inventory::{State, Volume};
+use kontiki_volumes::backups::Password;
+use kontiki_volumes::inventory::State;
 use kontiki_volumes::operations::restored::{Restored, VolumeRestore};
 
+use self::choices::ClusterPlan;
 use super::backup::directory;
 use super::keys::Keys;
 use super::table::safe;
@@ -48,7 +49,7 @@ pub(super) struct Source {
     keyring: Option<access::seal::Keyring>,
     from: PathBuf,
     at: Moment,
-    named: Option<history::NamedBackup>,
+    named: Option<restore_plan::NamedBackup>,
 }
 
 /// What a copy does with the built-in volumes.
@@ -66,6 +67,7 @@ pub(super) struct Rehearsal {
     pub(super) copy: ClusterCopy,
     /// The first line of the report.
     pub(super) summary: String,
+    pub(super) plan: ClusterPlan,
     restore: Option<VolumeRestore>,
 }
 
@@ -113,50 +115,43 @@ impl Source {
 
     /// The request for the data that the volumes had in this state.
     pub(super) fn volume_restore(&self, wait: SignedDuration) -> VolumeRestore {
-        let at = data_time(self.at, self.loaded.time, Timestamp::now());
+        let at = self.at.for_plan(self.loaded.time, self.named).at.unwrap_or_else(Timestamp::now);
         VolumeRestore { at, named: self.named, destination: destination(&self.from), wait, password: None }
     }
 
     /// Makes a copy in memory.
     pub(super) fn copy(&self, volumes: Volumes) -> Result<Rehearsal, Failure> {
-        let (data, restore) = match (volumes, &self.keys) {
-            (Volumes::Simulated, _) => (VolumeData::Simulated, None),
-            (Volumes::Empty, _) => (VolumeData::Omitted("its backups need --volumes"), None),
-            (Volumes::Restored(_), None) => (VolumeData::Omitted("its backups need --keys"), None),
-            (Volumes::Restored(wait), Some(keys)) => {
-                let password = Password::in_state(&self.state).or_else(|| keys.volume_password());
-                let mut restore = self.volume_restore(wait);
-                let names = run(self.backed_up(&restore, password.as_ref()))?;
-                restore.password = password.map(|password| password.text().to_owned());
-                (VolumeData::Restored(names), Some(restore))
+        let restore = match (volumes, &self.keys) {
+            (Volumes::Restored(wait), Some(_)) => {
+                let password = self.password().map(|password| password.text().to_owned());
+                Some(VolumeRestore { password, ..self.volume_restore(wait) })
             }
+            _ => None,
+        };
+        let plan = if matches!(volumes, Volumes::Simulated) {
+            self.plan_of_objects()
+        } else {
+            self.plan(restore.as_ref())?
+        };
+        let data = match volumes {
+            Volumes::Simulated => VolumeData::Simulated,
+            Volumes::Empty => VolumeData::Omitted("its backups need --volumes"),
+            Volumes::Restored(_) if restore.is_none() => VolumeData::Omitted("its backups need --keys"),
+            Volumes::Restored(_) => VolumeData::Restored(plan.backed_up()?.clone()),
         };
         let cluster = self.keys.as_ref().map(Keys::cluster).transpose()?;
-        let copy = ClusterCopy::new(self.original(), cluster, &data)?;
+        let mut copy = ClusterCopy::new(self.original(), cluster, &data)?;
+        copy.changes.extend(plan.warnings.iter().cloned());
         let (revision, time) = (self.state.revision(), self.loaded.time);
         let summary = format!(
             "the copy of revision {revision} of {time:.0} has {} objects, new credentials, and no node of the original",
             copy.objects()
         );
-        Ok(Rehearsal { restore: restore.filter(|_| copy.volumes > 0), copy, summary })
+        Ok(Rehearsal { restore: restore.filter(|_| copy.volumes > 0), copy, summary, plan })
     }
 
-    /// The volumes for which the restore will find a backup.
-    async fn backed_up(
-        &self,
-        restore: &VolumeRestore,
-        password: Option<&Password>,
-    ) -> Result<BTreeSet<String>, Failure> {
-        let (folder, mut names) = (Destination::new(&restore.destination), BTreeSet::new());
-        let Some(password) = password else { return Ok(names) };
-        for volume in Volume::all(&self.state) {
-            let mut snapshots = folder.repository(&volume.name)?.snapshots(password).await?;
-            keep_named(&mut snapshots, restore.named);
-            if snapshots.iter().any(|snapshot| snapshot.time <= restore.at) {
-                names.insert(volume.name);
-            }
-        }
-        Ok(names)
+    fn password(&self) -> Option<Password> {
+        Password::in_state(&self.state).or_else(|| self.keys.as_ref()?.volume_password())
     }
 }
 
@@ -164,6 +159,7 @@ impl Rehearsal {
     /// Fills the empty directory of the first server.
     pub(super) fn write(self, dir: &Path) -> Result<(), Failure> {
         let revision = self.copy.write(dir)?.0;
+        self.plan.leave(dir)?;
         self.restore.map_or(Ok(()), |restore| Restored { revision, volumes: Some(restore) }.leave(dir))
     }
 
@@ -174,7 +170,7 @@ impl Rehearsal {
 
     /// Writes the report to stderr, for a command whose result is a kubeconfig.
     pub(super) fn tell(&self) -> Result<(), Failure> {
-        writeln!(std::io::stderr(), "{}{}", self.summary, listed(&self.copy.changes))
+        writeln!(std::io::stderr(), "{}{}{}", self.summary, listed(&self.copy.changes), self.plan.text())
             .step("cannot write to stderr")
     }
 }
@@ -201,15 +197,6 @@ pub(super) fn create_server_dir(
         .map_err(failed)?;
     fill(&unfinished)?;
     std::fs::rename(&unfinished, &dir).and_then(|()| std::fs::File::open(parent)?.sync_all()).map_err(failed)
-}
-
-/// The time up to which backups of volumes count, for a state of the objects that was recorded at `recorded`.
-pub(super) fn data_time(at: Moment, recorded: Timestamp, now: Timestamp) -> Timestamp {
-    match at {
-        Moment::Latest => now,
-        Moment::Time(time) => time,
-        Moment::Revision(_) => recorded,
-    }
 }
 
 /// The directory of the backups, also if `--from` names one of them.

@@ -10,7 +10,7 @@ use command::failure::{Code, Failure};
 use command::process::run;
 use command::progress::Progress;
 use command::shell::quoted;
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use json_tree::json;
 use kontiki_backup::folder::LoadedState;
 use kontiki_backup::moment::Moment;
@@ -21,13 +21,13 @@ use kontiki_cluster::peers::FOUNDER;
 use kontiki_cluster::rehearsal::effects;
 use kontiki_volumes::inventory::Volume;
 use kontiki_volumes::operations::objects::{CLAIMS, VOLUMES};
-use kontiki_volumes::operations::record::{Kind, Record};
+use kontiki_volumes::operations::record::{self, Record, Search};
 use kontiki_volumes::operations::restored::Restored;
 
 use super::backup::{CommandOutput, directory};
 use super::member::{Connection, Output};
-use super::rehearsal::{Source, Volumes, create_server_dir, data_time, destination, listed};
-use super::volume;
+use super::rehearsal::{Source, Volumes, create_server_dir, destination, listed};
+use super::{plan, volume};
 use report::report;
 
 /// The default of `--wait-for-nodes`.
@@ -100,7 +100,9 @@ impl Restore {
             (Some(from), Some(keys)) => self.print(self.whole(from, keys)?),
             _ if self.volumes => run(self.with_data(progress)),
             _ => run(self.objects()).and_then(|restored| {
-                self.print(self.with_undo((json!(restored), report(&restored)), &restored, false))
+                let text = Vec::from_iter([report(&restored)].into_iter().chain(plan::text(&restored.plan)))
+                    .join("\n");
+                self.print(self.with_undo((json!(restored), text), &restored, false))
             }),
         }
     }
@@ -124,7 +126,8 @@ impl Restore {
         has_replaced_data: bool,
     ) -> (json_tree::Value, String) {
         let has_replaced_objects = restored.undo_revision == Some(restored.previous_revision)
-            && restored.objects.values().any(|effect| matches!(effect, Effect::Changes | Effect::Goes));
+            && (restored.replaces_image
+                || restored.objects.values().any(|effect| matches!(effect, Effect::Changes | Effect::Goes)));
         if let Some(revision) = restored.undo_revision.filter(|_| has_replaced_data || has_replaced_objects) {
             let object = self
                 .object
@@ -174,29 +177,28 @@ impl Restore {
                 directory.filter(|_| schedule.is_none())
             }
         };
-        let (asked, restored) = (Timestamp::now(), self.objects().await?);
-        let at = Some(data_time(self.at, restored.time, asked)).filter(|_| self.at != Moment::Latest);
-        let request = Record {
-            at,
-            named: restored.named,
-            undo_revision: restored.undo_revision,
-            destination,
-            is_dry_run: self.dry_run,
-            ..Record::new(Kind::Restore, self.namespace(), [])
-        };
+        let restored = self.objects().await?;
+        let moment = self.at.for_plan(restored.time, restored.named);
+        let search = Search { destination, undo_revision: restored.undo_revision, ..Search::default() };
+        let request = record::Request::Restore(record::Restore { moment, cluster: None, search });
+        let request = Record { is_dry_run: self.dry_run, ..Record::new(request, self.namespace(), []) };
         let ended = match (&self.object, restored.claims.first()) {
             (Some((_, name)), None) => {
                 Err(Failure::new(Code::NotFound, format!("the claim {name} had no volume then"))
                     .fix("choose another time with --at; the claims of ephemeral volumes are not restored"))
             }
-            _ => session.restore(request, &restored.claims, self.into.as_deref()).await,
+            _ => session.restore(request, &restored, self.into.as_deref()).await,
         };
         let (mut json, mut lines) =
             (json!(restored), Vec::from_iter(self.into.is_none().then(|| report(&restored))));
+        let mut parts = if self.into.is_some() { Vec::new() } else { restored.plan.clone() };
         if let Ok(ended) = &ended {
             json["operations"] = ended.json();
             lines.extend(Some(ended.text()).filter(|text| !text.is_empty()));
+            parts.extend(ended.parts());
         }
+        lines.extend(plan::text(&parts));
+        json["plan"] = json!(parts);
         let has_replaced = ended.as_ref().is_ok_and(volume::Ended::has_replaced);
         self.print(self.with_undo((json, lines.join("\n")), &restored, has_replaced)).and(ended?.result())
     }
@@ -227,11 +229,14 @@ impl Restore {
         let (revision, objects) = (state.view().revision().0, state.view().len());
         let (volumes, wait) = (Volume::all(&source.state).count(), self.wait_for_nodes.unwrap_or(NODE_WAIT));
         let mut warnings = effects(source.original());
-        warnings.extend(source.revived());
+        let plan = source.plan(self.volumes.then(|| source.volume_restore(wait)).as_ref())?;
+        warnings.extend(source.revived().into_iter().chain(plan.warnings.iter().cloned()));
         warnings.push(SAME_CLUSTER.to_owned());
         let mut text = format!("revision {revision} of {time:.0} has {objects} objects{}", listed(&warnings));
+        text += &plan.text();
         if !self.dry_run {
             create_server_dir(dir, |dir| {
+                plan.leave(dir)?;
                 keys.iter().try_for_each(|keys| keys.install(dir))?;
                 // Clients may have seen the revisions of any history in the directory.
                 let first = state
@@ -255,7 +260,7 @@ impl Restore {
                 "\nthe data in the volumes ({volumes}) stays as it is on their nodes; --volumes restores it too"
             ),
         };
-        let json = json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes, "warnings": warnings});
+        let json = json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes, "warnings": warnings, "plan": plan.parts});
         Ok((json, text))
     }
 
@@ -267,7 +272,10 @@ impl Restore {
         warnings.push(OPEN_NETWORK.to_owned());
         let (revision, time, objects) =
             (source.state.revision().0, source.loaded.time, rehearsal.copy.objects());
-        let mut text = rehearsal.summary.clone() + &listed(&warnings);
+        let (mut text, parts) = (
+            rehearsal.summary.clone() + &listed(&warnings) + &rehearsal.plan.text(),
+            rehearsal.plan.parts.clone(),
+        );
         if !self.dry_run {
             create_server_dir(dir, |dir| rehearsal.write(dir))?;
             text += &format!("\nrestored to {}; start this server without --join", dir.display());
@@ -277,7 +285,7 @@ impl Restore {
                 "\nthe server restores the data in the volumes ({volumes}) when it starts; follow it with: kontiki volume wait"
             );
         }
-        let json = json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes, "warnings": warnings});
+        let json = json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes, "warnings": warnings, "plan": parts});
         Ok((json, text))
     }
 }

@@ -15,15 +15,17 @@ use command::failure::{Code, Failure};
 use command::process::run;
 use command::progress::Progress;
 pub(super) use ended::Ended;
+use ended::Undo;
 use json_tree::{Value, json};
 use kontiki_backup::folder::Backup;
 use kontiki_volumes::operations::objects::{CLAIMS, NODES, Objects as _, VOLUMES};
-use kontiki_volumes::operations::record::{Kind, Record};
+use kontiki_volumes::operations::record::{self, Move, Record, Recover};
 use kontiki_volumes::operations::{claims_on, left_on};
 pub(super) use restored::follow_restore;
 pub(super) use session::Session;
 
 use super::member::{Connection, Output};
+use super::plan;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Volume {
@@ -44,7 +46,7 @@ pub(super) enum Volume {
         #[command(flatten)]
         request: Request,
     },
-    /// Start the volumes of a lost node on other nodes, from their latest backups. What was written since then is lost.
+    /// Start the volumes of a lost node on other nodes, from their latest backups or kept data. Later writes stay on that node.
     Recover {
         /// The lost node.
         #[arg(long, value_name = "NODE")]
@@ -100,10 +102,16 @@ impl Volume {
                 let claims =
                     claims.iter().map(|claim| claim.strip_prefix("pvc/").unwrap_or(claim).to_owned());
                 let named = BTreeMap::from([(namespace, claims.collect())]);
-                run(request.execute(Kind::Move, (from_node, named), progress))
+                let asked = record::Request::Move(Move { to: request.to.clone() });
+                run(request.execute(asked, (from_node, named), progress))
             }
             Self::Recover { from_node, request } => {
-                run(request.execute(Kind::Recover, (Some(from_node), BTreeMap::new()), progress))
+                let asked = Recover { lost: from_node.clone(), to: request.to.clone(), ..Recover::default() };
+                run(request.execute(
+                    record::Request::Recover(asked),
+                    (Some(from_node), BTreeMap::new()),
+                    progress,
+                ))
             }
             Self::Cancel { id, common } => run(async {
                 let ended = Session::new(&common.connection, progress)?.cancel(&id).await?;
@@ -131,10 +139,10 @@ pub(super) async fn back_up(
             (str_at(volume, "spec.claimRef.namespace"), str_at(volume, "spec.claimRef.name"));
         claims.entry(namespace.to_owned()).or_default().push(name.to_owned());
     }
-    let (destination, server) = (Some(destination.to_owned()), of_objects.server.clone());
+    let backup = record::Backup { destination: destination.to_owned(), of_objects: Some(of_objects.time) };
     let request =
-        Record { kind: Kind::Backup, at: Some(of_objects.time), destination, server, ..Record::default() };
-    let created = session.create(session.grouped(&request, claims).await?).await?;
+        Record { server: of_objects.server.clone(), ..Record::new(record::Request::Backup(backup), "", []) };
+    let created = session.create(session.grouped(&request, claims, &[]).await?).await?;
     session.follow(&created).await
 }
 
@@ -142,7 +150,7 @@ impl Request {
     /// Acts on all claims of a node, or else on the named ones.
     async fn execute(
         &self,
-        kind: Kind,
+        request: record::Request,
         (node, mut claims): (Option<String>, BTreeMap<String, Vec<String>>),
         progress: &Progress,
     ) -> Result<(), Failure> {
@@ -160,9 +168,8 @@ impl Request {
                     .fix("see `kontiki volume list -A`"));
             }
         }
-        let (to, lost) = (self.to.clone(), node.filter(|_| kind == Kind::Recover));
-        let request = Record { kind, to, lost, is_dry_run: self.dry_run, ..Record::default() };
-        let created = session.create(session.grouped(&request, claims).await?).await?;
+        let request = Record { is_dry_run: self.dry_run, ..Record::new(request, "", []) };
+        let created = session.create(session.grouped(&request, claims, &[]).await?).await?;
         let mut ended = if self.no_wait { Ended::of(created) } else { session.follow(&created).await? };
         ended.notes.extend(left.iter().map(|volume| format!("! {}", volume.text)));
         self.common.print(&ended).and(ended.result())?;
@@ -177,10 +184,16 @@ impl Request {
 
 impl Common {
     fn print(&self, ended: &Ended) -> Result<(), Failure> {
-        let text = Some(ended.text()).filter(|text| !text.is_empty());
-        self.output.print(
-            &json!({"operations": ended.json(), "notes": ended.notes}),
-            text.as_deref().unwrap_or("nothing to do"),
-        )
+        let (parts, undo) = (ended.parts(), ended.undo_commands(&self.connection.flags()));
+        let own = Some(ended.text()).filter(|text| !text.is_empty());
+        let lines =
+            Vec::from_iter(own.into_iter().chain(plan::text(&parts)).chain(undo.iter().map(Undo::line)));
+        let mut json = json!({"operations": ended.json(), "notes": ended.notes});
+        if !parts.is_empty() {
+            (json["plan"], json["undo"]) =
+                (json!(parts), undo.iter().map(|undo| json!(undo.command)).collect());
+        }
+        self.output
+            .print(&json, &if lines.is_empty() { "nothing to do".to_owned() } else { lines.join("\n") })
     }
 }

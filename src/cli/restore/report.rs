@@ -42,6 +42,9 @@ mod tests {
             claims: Vec::new(),
             named: None,
             undo_revision: None,
+            replaces_image: false,
+            is_undo: false,
+            plan: Vec::new(),
         };
         let text = report(&restored);
         assert_eq!(

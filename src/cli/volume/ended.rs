@@ -1,9 +1,11 @@
 //! Describes operations: their progress in one line, their results, and the exit code.
 
 use command::failure::{Code, Failure};
+use command::shell::quoted;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use kontiki_volumes::operations::record::{Claim, Kind, Operation, Phase, Record};
+use kontiki_volumes::operations::record::{Claim, Kind, Operation, Origin, Phase, Record};
+use restore_plan::{Data, Part};
 
 use crate::cli::table::{safe, size};
 
@@ -16,6 +18,20 @@ pub(in crate::cli) struct Ended {
     pub(in crate::cli) notes: Vec<String>,
 }
 
+/// The command that gives one claim the data back that an operation has replaced.
+pub(super) struct Undo {
+    pub(super) command: String,
+    /// The node that has this data, if it is away.
+    absent: Option<String>,
+}
+
+impl Undo {
+    pub(super) fn line(&self) -> String {
+        let when = self.absent.as_ref().map(|node| format!(", once {node} is back"));
+        safe(&format!("undo{}: {}", when.unwrap_or_default(), self.command))
+    }
+}
+
 impl Ended {
     pub(super) fn of(operations: Vec<Operation>) -> Self {
         Self { operations, foreign: Vec::new(), notes: Vec::new() }
@@ -25,7 +41,7 @@ impl Ended {
     pub(in crate::cli) fn json(&self) -> Value {
         let shown = |Operation { id, record, .. }: &Operation| {
             let pods = record.pods.iter().map(|pod| pod["metadata"]["name"].clone()).collect();
-            let mut shown = json!(Record { pods, offers: Default::default(), ..record.clone() });
+            let mut shown = json!(Record { pods, ..record.clone().without_offers() });
             shown["id"] = id.as_str().into();
             shown
         };
@@ -44,10 +60,45 @@ impl Ended {
             .join("\n")
     }
 
+    /// The rows of the restored and recovered claims.
+    pub(in crate::cli) fn parts(&self) -> Vec<Part> {
+        let mut parts = Vec::new();
+        for record in self.done().filter(|record| record.request.search().is_some()) {
+            parts.extend(record.claims.iter().filter_map(|claim| claim.part(&record.namespace)));
+            parts.extend(
+                record.skipped().iter().map(|name| Data::Nothing.part(&record.namespace, name, None)),
+            );
+        }
+        parts
+    }
+
     /// Whether a node keeps data that these operations have replaced.
     pub(in crate::cli) fn has_replaced(&self) -> bool {
-        let done = self.operations.iter().filter(|one| one.record.phase == Phase::Done);
-        done.flat_map(|one| &one.record.claims).any(|claim| claim.from.is_some() && !claim.is_lost)
+        self.done().flat_map(|record| &record.claims).any(|claim| is_replaced(claim) && !claim.is_lost)
+    }
+
+    /// A command for each claim, which changes no other object. A restored cluster expects no lost node back.
+    pub(super) fn undo_commands(&self, flags: &str) -> Vec<Undo> {
+        let mut all = Vec::new();
+        for record in self.done().filter(|record| !record.is_dry_run) {
+            let Some(revision) = record.undo_revision() else { continue };
+            let has_way_back =
+                |claim: &&Claim| is_replaced(claim) && (!claim.is_lost || record.kind() == Kind::Recover);
+            for claim in record.claims.iter().filter(has_way_back) {
+                let (namespace, name) = (quoted(&record.namespace), quoted(&format!("pvc/{}", claim.name)));
+                let command =
+                    format!("kontiki restore --volumes -n {namespace} {name} --at rev:{revision}{flags}");
+                all.push(Undo {
+                    command,
+                    absent: claim.from.clone().filter(|_| claim.is_lost).map(|from| from.node),
+                });
+            }
+        }
+        all
+    }
+
+    fn done(&self) -> impl Iterator<Item = &Record> {
+        self.operations.iter().map(|one| &one.record).filter(|record| record.phase == Phase::Done)
     }
 
     /// The first failure, or else whether a claim was left out.
@@ -61,7 +112,8 @@ impl Ended {
                 format!("the operation {} was cancelled", cancelled.id),
             ));
         }
-        match self.foreign.len() + self.operations.iter().map(|one| one.record.skipped.len()).sum::<usize>() {
+        match self.foreign.len() + self.operations.iter().map(|one| one.record.skipped().len()).sum::<usize>()
+        {
             0 => Ok(()),
             count => Err(Failure::new(Code::Degraded, "the result is incomplete")
                 .why(if count == 1 {
@@ -82,6 +134,10 @@ impl Ended {
             None => Ok(()),
         }
     }
+}
+
+fn is_replaced(claim: &Claim) -> bool {
+    claim.from.is_some() && claim.origin.time().is_some()
 }
 
 /// How far some operations are.
@@ -119,10 +175,10 @@ fn lines(Operation { id, record, .. }: &Operation, now: Timestamp) -> Vec<String
         Phase::Cancelled => vec![format!("{all}: cancelled, nothing was changed")],
         _ => vec![format!("{all}: follow it with `kontiki volume wait {id}`")],
     };
-    let until = record.at.map(|at| format!(" at or before {at:.0}")).unwrap_or_default();
-    let stays = if record.kind == Kind::Recover { "stays on the lost node" } else { "stays untouched" };
+    let until = record.request.moment().at.map(|at| format!(" at or before {at:.0}")).unwrap_or_default();
+    let stays = if record.kind() == Kind::Recover { "stays on the lost node" } else { "stays untouched" };
     lines.extend(
-        record.skipped.iter().map(|name| format!("! {} has no backup{until}, and {stays}", label(name))),
+        record.skipped().iter().map(|name| format!("! {} has no backup{until}, and {stays}", label(name))),
     );
     let pods = record.pods.iter().map(|pod| label(pod["metadata"]["name"].as_str().unwrap_or("")));
     let missing = pods.map(|pod| format!("the pod {pod} is not back yet; the servers will create it"));
@@ -133,10 +189,16 @@ fn lines(Operation { id, record, .. }: &Operation, now: Timestamp) -> Vec<String
 fn done(record: &Record, claim: &Claim, now: Timestamp) -> String {
     let [from, to] =
         [&claim.from, &claim.to].map(|location| location.as_ref().map_or("", |location| &location.node));
-    let time = claim.time.unwrap_or(now);
+    if let Origin::Unchanged { unchanged } = claim.origin {
+        return format!(
+            "{}/{} keeps its data, in which no file has changed since {unchanged:.0}",
+            record.namespace, claim.name
+        );
+    }
+    let time = claim.origin.time().unwrap_or(now);
     let age = SignedDuration::from_secs(now.duration_since(time).as_secs().max(0));
     let is = if record.is_dry_run { "would be" } else { "is" };
-    let what = match record.kind {
+    let what = match record.kind() {
         Kind::Move if from == to => format!("converted on {to}"),
         Kind::Move => format!("moved from {from} to {to}"),
         Kind::Clone => format!("cloned to {to}"),
@@ -145,7 +207,7 @@ fn done(record: &Record, claim: &Claim, now: Timestamp) -> String {
             let node = if to.is_empty() { String::new() } else { format!(" on {to}") };
             let kept = if claim.is_lost && from != kontiki_cluster::rehearsal::GONE {
                 format!("; its copy on {from} is kept and never served")
-            } else if claim.kept.is_some() {
+            } else if matches!(claim.origin, Origin::Kept { .. }) {
                 ", which the node has kept".to_owned()
             } else {
                 String::new()
@@ -166,7 +228,7 @@ mod tests {
         record["namespace"] = "a".into();
         let claim = json!({
             "name": "data", "from": {"node": "n", "host": "n"}, "to": {"node": "m", "host": "m"},
-            "time": "1970-01-01T00:00:30Z", "isLost": record["kind"] == "recover",
+            "snapshot": "s", "time": "1970-01-01T00:00:30Z", "isLost": record["kind"] == "recover",
         });
         record["claims"] = json!([claim]);
         let record: Record = json_tree::from_value(record).expect("a record");
@@ -186,7 +248,7 @@ mod tests {
             0,
         );
         check(
-            json!({"kind": "recover", "phase": "done", "skipped": ["cache"]}),
+            json!({"kind": "recover", "lost": "n", "phase": "done", "skipped": ["cache"]}),
             &format!(
                 "a/data is {restored}; its copy on n is kept and never served\n{}",
                 "! a/cache has no backup, and stays on the lost node"

@@ -29,7 +29,7 @@ pub(in crate::cli) async fn follow_restore(
         // The cluster may have no leader for a moment while servers join.
         let listed = tokio::time::timeout(patience, listing).await.ok().and_then(Result::ok);
         let records = listed.into_iter().flat_map(|list| list.items).filter_map(Operation::of);
-        let all = Vec::from_iter(records.filter(|one| one.record.cluster.is_some()));
+        let all = Vec::from_iter(records.filter(|one| one.record.request.cluster().is_some()));
         if !all.is_empty() {
             why = state(&all);
             if all.iter().all(|one| one.record.phase.is_finished()) {

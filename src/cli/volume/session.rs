@@ -10,7 +10,7 @@ use command::failure::{Code, Failure};
 use command::process::signals;
 use command::progress::Progress;
 use json_tree::{Value, json};
-use kontiki_volumes::operations::groups;
+use kontiki_volumes::operations::claims_of_each;
 use kontiki_volumes::operations::objects::{Listed, NODES, Objects as _, PODS};
 use kontiki_volumes::operations::record::{
     CANCEL, Kind, LABEL, NAMESPACE, OF_CLUSTER, Operation, Phase, Record,
@@ -82,18 +82,23 @@ impl<'a> Session<'a> {
         Ok(listed)
     }
 
-    /// The request for each group of claims that share pods. The claims are by namespace.
+    /// The request for each group of claims that share pods. The claims are by namespace. Those in each of `earlier`
+    /// have shared pods that may not exist now.
     pub(super) async fn grouped(
         &self,
         request: &Record,
         claims: BTreeMap<String, Vec<String>>,
+        earlier: &[Vec<String>],
     ) -> Result<Vec<Record>, Failure> {
         let mut records = Vec::new();
         for (namespace, claims) in claims {
             let pods =
                 if claims.len() > 1 { self.read(&[PODS], &namespace).await? } else { Listed::default() };
-            for group in groups(&pods, &namespace, &claims) {
-                let Record { namespace, claims, .. } = Record::new(request.kind, &namespace, group);
+            for group in
+                restore_plan::groups(&[&claims_of_each(&pods, &namespace), earlier].concat(), &claims)
+            {
+                let Record { namespace, claims, .. } =
+                    Record::new(request.request.clone(), &namespace, group);
                 records.push(Record { namespace, claims, ..request.clone() });
             }
         }
@@ -104,7 +109,7 @@ impl<'a> Session<'a> {
         let mut created = Vec::new();
         for (record, number) in records.iter().zip(1..) {
             let id = if records.len() == 1 { self.id.clone() } else { format!("{}-{number}", self.id) };
-            if record.destination.as_ref().is_some_and(|destination| destination.to_str().is_none()) {
+            if record.request.destination().is_some_and(|destination| destination.to_str().is_none()) {
                 return Err(Failure::new(Code::Usage, "the name of the directory is not UTF-8"));
             }
             let object = record.config_map(&id);
@@ -180,7 +185,7 @@ impl<'a> Session<'a> {
         }
         result?;
         // No user looks these up later. A server removes them if this fails.
-        let is_spent = |one: &&Operation| one.record.is_dry_run || one.record.kind == Kind::Backup;
+        let is_spent = |one: &&Operation| one.record.is_dry_run || one.record.kind() == Kind::Backup;
         for operation in latest.iter().filter(is_spent).filter(|one| one.id.starts_with(&self.id)) {
             let name = format!("{OPERATION}{}", operation.id);
             drop(

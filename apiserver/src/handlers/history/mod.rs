@@ -76,7 +76,13 @@ pub(crate) async fn read<T: Send + 'static>(
     if !store.is_sound() || context.query.text("resourceVersion") != "0" {
         store.linearizable().await.map_err(|error| ApiError::Unavailable(error.to_string()))?;
     }
-    context.scan(move |context| work(context, &mut reader(context))).await
+    let oldest = store.past().oldest();
+    match context.scan(move |context| work(context, &mut reader(context))).await {
+        Err(ApiError::Internal(_)) if store.past().oldest() != oldest => Err(ApiError::Unavailable(
+            "a part of the history has expired while it was being read; try again".to_owned(),
+        )),
+        read => read,
+    }
 }
 
 /// A reader that spends the budget of the scan.

@@ -36,6 +36,8 @@ pub(super) struct RestoredClaim {
     /// The volume with the revision that the decision relies on; none if it does not exist.
     pub(super) read: Option<(Key, Option<Revision>)>,
     pub(super) warning: Option<String>,
+    /// `None` if the claim had no volume, or one of a driver.
+    pub(super) data: Option<restore_plan::Data>,
 }
 
 /// What becomes of a claim, with the rest of a sentence about it.
@@ -67,6 +69,11 @@ impl Claim<'_> {
             let is_of_binding = |name: &str| name.starts_with("pv.kubernetes.io/") || name == SELECTED_NODE;
             forget(object, "/metadata/annotations", &is_of_binding);
         }
+        let data = match &outcome {
+            Outcome::Bound(volume, _) => super::sources::data_of(context, reader.now(), self.key, volume),
+            Outcome::Waits(_) => None,
+            Outcome::Empty(_) => Some(restore_plan::Data::Nothing),
+        };
         let (volume, warning) = match outcome {
             Outcome::Bound(volume, warning) => {
                 provisioning::take_size(object, &volume);
@@ -78,7 +85,7 @@ impl Claim<'_> {
                 (None, Some(format!("gets a new, empty volume, because {VOLUMES}/{} {why}", key.name)))
             }
         };
-        Ok(RestoredClaim { volume, read: Some((key, present)), warning })
+        Ok(RestoredClaim { volume, read: Some((key, present)), warning, data })
     }
 
     fn outcome(&self, context: &Context, reader: &mut Reader, key: &Key) -> ApiResult<Outcome> {

@@ -6,6 +6,7 @@ mod claims;
 mod item;
 mod revert;
 mod rules;
+mod sources;
 mod undelete;
 
 pub(crate) use revert::revert;

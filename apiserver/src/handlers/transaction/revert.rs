@@ -4,6 +4,7 @@
 use super::commit;
 use super::item::{GeneratedItem, Item};
 use super::rules::Selection;
+use super::sources;
 use crate::handlers::history::reach::Reach;
 use crate::handlers::history::{self, Moment};
 use crate::resources::catalog::Kind;
@@ -15,6 +16,7 @@ use kinds::tree;
 use mvcc::{Key, Revision, View};
 use raft_store::past::{Reader, Scope};
 use restoration::{Decision, Way};
+use restore_plan::{Command, Part};
 use schema::Tree;
 use values::budget::Size;
 
@@ -27,13 +29,14 @@ struct RevertPlan {
     to: Revision,
     fields: history::Lines,
     warnings: Vec<String>,
+    parts: Vec<Part>,
 }
 
 /// Reverts the object that the parameters `resource`, `namespace` and `name` identify to the moment `to`.
 pub(crate) async fn revert(context: &Context) -> ApiResult<Tree> {
     let mut attempts = 1;
     loop {
-        let RevertPlan { object, from, to, fields, warnings } = history::read(context, find).await?;
+        let RevertPlan { object, from, to, fields, warnings, parts } = history::read(context, find).await?;
         match commit(context, vec![GeneratedItem { item: Item::Update(object), links: Vec::new() }]).await {
             Err(ApiError::Refused(status)) if status["reason"] == "Conflict" && attempts < ATTEMPTS_MAX => {
                 attempts += 1;
@@ -43,7 +46,7 @@ pub(crate) async fn revert(context: &Context) -> ApiResult<Tree> {
                 report["from"] = json!({"revision": from.0, "exists": true});
                 report["to"] = json!({"revision": to.0, "exists": true});
                 (report["fields"], report["warnings"]) = (Tree::Array(fields.listed), json!(warnings));
-                report["moreFields"] = json!(fields.more);
+                (report["moreFields"], report["plan"]) = (json!(fields.more), json!(parts));
                 return Ok(report);
             }
         }
@@ -102,6 +105,9 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RevertPlan> {
     let Size { values, bytes, .. } = Size::of(&object);
     context.spend(values * size_of::<Tree>() + bytes + fields.weight)?;
     tree::set(&mut object, "metadata.resourceVersion", entry.revision.to_string());
-    let warnings = plan.warnings.iter().map(ToString::to_string).collect();
-    Ok(RevertPlan { object, from, to: then.revision(), fields, warnings })
+    let (to, replaces) = (then.revision(), (!fields.listed.is_empty()).then_some(from));
+    let (mut parts, of_images) = sources::images_of(context, reader, (&key, &object), (Command::Revert, to))?;
+    parts.insert(0, sources::objects_part(reader, to, replaces)?);
+    let warnings = plan.warnings.iter().map(ToString::to_string).chain(of_images).collect();
+    Ok(RevertPlan { object, from, to, fields, warnings, parts })
 }

@@ -6,6 +6,7 @@ use super::claims::{self, Claim};
 use super::commit;
 use super::item::{GeneratedItem, Item, Link};
 use super::rules::{Selection, may_list};
+use super::sources::{self, Images};
 use crate::filters::bodies::weight;
 use crate::handlers::history::reach::{self, Reach};
 use crate::handlers::history::{self, Moment, too_old, unreadable};
@@ -15,12 +16,13 @@ use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::Context;
 use access::GrantScope;
 use access::rbac::Attributes;
-use api_objects::images;
+use jiff::Timestamp;
 use json_tree::json;
 use kinds::tree;
-use mvcc::{ChangeKind, Entry, Key, Revision, View};
+use mvcc::{ChangeKind, Entry, Key, Object, Revision, View};
 use raft_store::past::{FLEETING, Reader, Record, Scope};
 use restoration::{Decision, Way, shown};
+use restore_plan::{Command, Part};
 use schema::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,6 +51,9 @@ struct RestoreSet {
     /// The volumes of the claims and the records of images, with their revisions if they exist.
     volumes: Vec<(Key, Option<Revision>)>,
     warnings: Vec<String>,
+    parts: Vec<Part>,
+    /// The time that the user has asked for.
+    at: Option<Timestamp>,
     /// Whether this is a namespace whose tenants get its history back.
     continues: bool,
     /// Whether the objects come back into the namespace that they had.
@@ -59,11 +64,12 @@ struct RestoreSet {
 pub(crate) async fn undelete(context: &Context) -> ApiResult<Tree> {
     let mut attempts = 0;
     loop {
-        let RestoreSet { revision, objects, volumes, warnings, continues, .. } = read(context).await?;
+        let RestoreSet { revision, objects, volumes, warnings, parts, continues, .. } = read(context).await?;
         let continuing = continues.then(|| reach::continuing(context, revision));
         let error = match commit(continuing.as_ref().unwrap_or(context), objects).await {
             Ok(mut report) => {
                 (report["revision"], report["warnings"]) = (json!(revision.0), json!(warnings));
+                report["plan"] = json!(parts);
                 return Ok(report);
             }
             Err(error @ ApiError::Refused(_)) => error,
@@ -90,7 +96,7 @@ async fn read(context: &Context) -> ApiResult<RestoreSet> {
         });
         attempts += 1;
         match found.await {
-            Err(ApiError::Internal(_)) if attempts < ATTEMPTS_MAX && past.oldest() != oldest => {}
+            Err(ApiError::Unavailable(_)) if attempts < ATTEMPTS_MAX && past.oldest() != oldest => {}
             Ok(Err(_)) if attempts < ATTEMPTS_MAX => tokio::time::sleep(CATCHING_UP_PAUSE).await,
             found => return found?,
         }
@@ -130,6 +136,8 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
         keys: BTreeMap::new(),
         volumes: Vec::new(),
         warnings: Vec::new(),
+        parts: Vec::new(),
+        at: if let Some(Moment::Time(time)) = at { Some(time) } else { None },
         continues: false,
         is_at_home: ![CLAIMS, SETS].contains(&resource)
             || Reach::in_namespace(context, reader, namespace)?.covers(view.revision()),
@@ -145,9 +153,8 @@ fn find(context: &Context, reader: &mut Reader) -> ApiResult<RestoreSet> {
     found.add_selected(context, reader, (kind, &key), is_last_state)?;
     if is_repeated {
         found.end_repetition(kind, name)?;
-    } else if resource == "namespaces" {
-        found.add_images(context, reader.now(), main)?;
     }
+    found.add_sources(context, reader, main)?;
     Ok(found)
 }
 
@@ -296,26 +303,33 @@ impl RestoreSet {
         Ok(())
     }
 
-    /// Gives a namespace its pushed images in the same transaction, so that no pod asks a registry for their names.
-    fn add_images(&mut self, context: &Context, now: &View, namespace: &Entry) -> ApiResult<()> {
-        let key = &namespace.object.key;
-        let prefix = images::prefix(&key.name);
-        let maps = now.list("configmaps", Some("kube-system"), Some(("kube-system", &prefix)));
-        for entry in maps.take_while(|entry| entry.object.key.name.starts_with(&prefix)) {
-            let mut map = context.server.codec.stored_tree(&entry.object)?;
-            let record = images::Record::of(&map).filter(|record| record.belongs_to(&namespace.object.uid));
-            let Some(images::Record { image, .. }) = record else { continue };
-            if image.nodes.is_empty() {
-                self.warnings.push(format!(
-                    "{} lacks its pushed image {}, which the nodes no longer keep; push it again",
-                    shown(key),
-                    image.name
-                ));
+    fn add_sources(&mut self, context: &Context, reader: &mut Reader, main: &Entry) -> ApiResult<()> {
+        self.parts.insert(0, sources::objects_part(reader, self.revision, None)?);
+        let key = &main.object.key;
+        if &*key.resource == "namespaces" {
+            return self.add_images(context, reader, main);
+        }
+        let object = context.server.codec.stored_tree(&main.object)?;
+        let (parts, warnings) =
+            sources::images_of(context, reader, (key, &object), (Command::Undelete, self.revision))?;
+        self.parts.extend(parts);
+        self.warnings.extend(warnings);
+        Ok(())
+    }
+
+    /// Gives a namespace its pushed images. One that has come back before gets only those that it lacks.
+    fn add_images(&mut self, context: &Context, reader: &mut Reader, namespace: &Entry) -> ApiResult<()> {
+        let (Object { key, uid, .. }, revision) = (&namespace.object, self.revision);
+        let (images, exists) =
+            (Images { namespace: &key.name, uid, revision, used: None }, reader.now().entry(key).is_some());
+        for (own, image) in images.choose(context, reader, Command::Undelete)? {
+            self.parts.push(image.part(&key.name));
+            self.warnings.extend(image.warning(&key.name, revision.0));
+            let present = reader.now().entry(&own).map(|entry| entry.revision);
+            if let Some(record) = image.record.filter(|_| !exists || present.is_none()) {
+                self.objects.push(sources::image_item(&own, &record, present, key));
+                self.volumes.push((own, present));
             }
-            tree::set(&mut map, "metadata.resourceVersion", entry.revision.to_string());
-            self.volumes.push((entry.object.key.clone(), Some(entry.revision)));
-            self.objects
-                .push(GeneratedItem { item: Item::Update(map), links: vec![Link::Namespace(key.clone())] });
         }
         Ok(())
     }
@@ -418,6 +432,13 @@ impl RestoreSet {
                     warnings.extend(restoration::missing_class(reader.now(), &object));
                 }
                 self.volumes.extend(renewed.read);
+                warnings.extend(
+                    renewed
+                        .data
+                        .as_ref()
+                        .and_then(|data| data.later_than(self.at?, key.namespace.as_ref(), &key.name)),
+                );
+                self.parts.extend(renewed.data.map(|data| data.part(&key.namespace, &key.name, None)));
                 volume = renewed.volume;
             }
             _ => {}

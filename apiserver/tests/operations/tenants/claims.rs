@@ -5,6 +5,7 @@ use crate::loopback::must;
 use crate::{NONE, object, server};
 use api_objects::copies::{self, LOCK};
 use api_objects::directories::{self, KEPT, PROVISIONED_BY, PROVISIONER, RECLAIMING, RELEASED};
+use api_objects::ids;
 use api_objects::volume_backups::{INTERVAL, STATUS};
 use apiserver::{ApiServer, Local};
 use json_tree::{Value, json};
@@ -48,7 +49,8 @@ impl Shop {
                 "claimRef": {"namespace": "shop", "name": "data", "uid": owner},
             },
         });
-        copies::Place { volume: "pvc-a".to_owned(), copy: copy.map(str::to_owned) }.assign(&mut volume, "n");
+        copies::Place { volume: ids::VolumeName::new("pvc-a"), copy: copy.map(ids::CopyId::new) }
+            .assign(&mut volume, "n");
         must(&admin, 201, "POST", "/api/v1/persistentvolumes", &volume).await;
         Self { api, admin, tenant, owner: owner.as_str().expect("a uid").to_owned() }
     }

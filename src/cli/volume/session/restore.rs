@@ -7,9 +7,11 @@ use api_objects::provisioning::FILLED_BY;
 use api_objects::tree::{remove, str_at};
 use command::failure::{Code, Failure};
 use json_tree::{Value, json};
-use kontiki_backup::selection::{DataSource, RestoredClaim};
+use kontiki_backup::request::RestoreReport;
+use kontiki_backup::selection::RestoredClaim;
 use kontiki_volumes::operations::objects::{CLAIMS, Objects as _, VOLUMES};
 use kontiki_volumes::operations::record::Record;
+use restore_plan::Data;
 use runtime::client::ResponseFuture;
 use runtime::{DeleteOptions, PatchKind, Resource};
 use values::quantity::whole;
@@ -25,7 +27,7 @@ impl Session<'_> {
     pub(in crate::cli) async fn restore(
         &self,
         request: Record,
-        claims: &[RestoredClaim],
+        RestoreReport { claims, is_undo, .. }: &RestoreReport,
         into: Option<&str>,
     ) -> Result<Ended, Failure> {
         let namespace = request.namespace.as_str();
@@ -33,7 +35,7 @@ impl Session<'_> {
             Vec::from_iter(claims.iter().cloned().map(
                 |claim| match into.filter(|_| claim.volume.is_some()) {
                     Some(name) => {
-                        RestoredClaim { name: name.to_owned(), source: DataSource::Backup, ..claim }
+                        RestoredClaim { name: name.to_owned(), partners: Vec::new(), data: None, ..claim }
                     }
                     None => claim,
                 },
@@ -49,7 +51,8 @@ impl Session<'_> {
         }
         let mut ended = self.follow(&self.create(records).await?).await?;
         ended.notes = notes;
-        let unrestored = foreign.iter().filter(|claim| claim.source != DataSource::Present);
+        // An undo leaves alone what the restore has not replaced.
+        let unrestored = foreign.iter().filter(|_| !is_undo);
         ended.foreign.extend(unrestored.map(|claim| format!("{namespace}/{}", claim.name)));
         if let Some((name, uid)) = new.filter(|_| ended.result().is_err()) {
             let deleting = || self.client.delete(&CLAIM, namespace, name, &DeleteOptions::of(&uid));
@@ -60,24 +63,18 @@ impl Session<'_> {
         Ok(ended)
     }
 
-    /// The operations for the claims that get backups, and those for the claims that get kept copies.
+    /// The operations for the claims whose data is replaced, or not chosen yet.
     async fn records(&self, request: &Record, claims: &[&RestoredClaim]) -> Result<Vec<Record>, Failure> {
-        let kinds: [fn(&DataSource) -> bool; 2] =
-            [|source| *source == DataSource::Backup, |source| matches!(source, DataSource::Kept(_))];
-        let mut records = Vec::new();
-        for is_of_kind in kinds {
-            let names =
-                claims.iter().filter(|claim| is_of_kind(&claim.source)).map(|claim| claim.name.clone());
-            records
-                .extend(self.grouped(request, [(request.namespace.clone(), names.collect())].into()).await?);
-        }
-        let by_name = BTreeMap::from_iter(claims.iter().map(|claim| (&claim.name, claim)));
+        let open = claims.iter().filter(|claim| needs_operation(claim));
+        let by_name = BTreeMap::from_iter(open.map(|claim| (claim.name.clone(), claim)));
+        let group = |claim: &&&RestoredClaim| [std::slice::from_ref(&claim.name), &claim.partners].concat();
+        let (names, earlier) =
+            (by_name.keys().cloned().collect(), Vec::from_iter(by_name.values().map(group)));
+        let mut records =
+            self.grouped(request, [(request.namespace.clone(), names)].into(), &earlier).await?;
         for claim in records.iter_mut().flat_map(|record| &mut record.claims) {
-            let RestoredClaim { volume, source, .. } = by_name[&claim.name];
-            claim.source = volume.clone().unwrap_or_default();
-            if let DataSource::Kept(kept) = source {
-                claim.kept = Some(kept.clone());
-            }
+            let RestoredClaim { volume, then, .. } = by_name[&claim.name];
+            (claim.source, claim.then) = (volume.clone().unwrap_or_default(), then.clone());
         }
         Ok(records)
     }
@@ -88,9 +85,7 @@ impl Session<'_> {
         let namespace = request.namespace.as_str();
         let objects = self.read(&[CLAIMS], namespace).await?;
         let mut lines = Vec::new();
-        for RestoredClaim { name, spec, .. } in
-            claims.iter().filter(|claim| claim.source == DataSource::Backup)
-        {
+        for RestoredClaim { name, spec, .. } in claims.iter().filter(|claim| needs_operation(claim)) {
             let size = str_at(spec, "resources.requests.storage");
             let is_smaller =
                 |present: &Value| whole(str_at(present, "spec.resources.requests.storage")) < whole(size);
@@ -150,15 +145,19 @@ impl Session<'_> {
     }
 }
 
+fn needs_operation(claim: &RestoredClaim) -> bool {
+    !matches!(claim.data, Some(Data::Unchanged { .. } | Data::Left { .. }))
+}
+
 /// The line for a claim that needs no operation.
-fn note(namespace: &str, RestoredClaim { name, source, .. }: &RestoredClaim) -> Option<String> {
-    match source {
-        DataSource::Returning(changed) => Some(format!(
+fn note(namespace: &str, RestoredClaim { name, data, .. }: &RestoredClaim) -> Option<String> {
+    match data.as_ref()? {
+        Data::Unchanged { changed, .. } => Some(format!(
             "{namespace}/{name} comes back with the data that its node has kept, which is unchanged since {changed:.0}"
         )),
-        DataSource::Present => Some(format!(
+        Data::Left { .. } => Some(format!(
             "{namespace}/{name} keeps its data: this revision undoes a restore, and nothing is to undo for it"
         )),
-        DataSource::Backup | DataSource::Kept(_) => None,
+        _ => None,
     }
 }
