@@ -78,7 +78,7 @@ STAGES = (
             Part('streams', 'slow readers of exec, attach, cp, port-forward and logs'),
             Part('troubles', 'the status names the cause for each row of troubleshooting.md',
                  patterns('tests::nodes scenarios::troubles::every_server')),
-            Part('way-back', '30 seeds of an operator who changes, deletes and restores a volume',
+            Part('way-back', '30 seeds of an operator who changes, deletes and restores an application',
                  patterns('tests::nodes scenarios::random_operators')),
             Part('runtime', 'containerd 2 from the folder CONTAINERD, and an installation on that in CONTAINERD_1_7'),
             Part('soak', '90 minutes of churn, backups and moves, in which nothing may leak'),

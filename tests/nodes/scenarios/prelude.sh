@@ -54,6 +54,14 @@ ends() {
 admin_on() { on "$1" "$KONTIKI" "${@:2}" --data-dir "$FOLDER/$1"; }
 admin() { admin_on server-0 "$@"; }
 
+# other_image: writes other.tar, an image with the programs of busybox and another digest than that in the cache.
+other_image() {
+    mkdir -p other/bin
+    cp /bin/busybox other/bin/
+    /bin/busybox --list | grep -vx busybox | xargs -I{} ln -s busybox other/bin/{}
+    python3 "$REPOSITORY/examples/images/mkimage.py" other.tar other:1 other --level 0 >/dev/null
+}
+
 # has PROGRAM: whether a program is installed. Says what is skipped if it is not.
 has() { command -v "$1" >/dev/null || { echo "SKIPPED: what needs $1 (as root, .ci/deps operate installs it)" | tee -a "${KONTIKI_SKIPS:-/dev/null}" >&2; false; }; }
 

@@ -13,6 +13,8 @@ claim cache 'kontiki.local/backup-interval: never'
 site web server-0
 pod shop 'volumeMounts: [{name: data, mountPath: /data}, {name: cache, mountPath: /cache}]' \
     'volumes: [{name: data, persistentVolumeClaim: {claimName: data}}, {name: cache, persistentVolumeClaim: {claimName: cache}}]'
+"$KONTIKI" image push -q --name example.com/own:1 "$CACHE/images/busybox.tar" >/dev/null
+kubectl run own --image example.com/own:1 --overrides '{"spec": {"terminationGracePeriodSeconds": 0}}' -- sleep 9999 >/dev/null
 runs shop
 kubectl exec shop -- sh -c 'echo rope | tee /data/orders >/cache/orders'
 "$KONTIKI" backup create "$backups" >/dev/null
@@ -25,6 +27,11 @@ create=("$KONTIKI" local create "$copy" --offline --from "$backups" --keys keys 
 shows '*cache in default starts without its data*default/data is restored on server-0*pass --local *' cat report
 shows '*exists*never replaces*' ends 7 "${create[@]}"
 shows 'rope' of_copy exec shop -- cat /data/orders
+# The pushed image comes from the backups, whose key the copy does not keep.
+shows '*image default/example.com/own:1 *backup *' cat report
+shows 'runs' of_copy exec own -- echo runs
+shows '*own:1*server-0*' "$KONTIKI" image list --local "$copy"
+eventually test ! -e "${FOLDER%/*}/$copy/server-0/server/restored-images.json"
 shows '0' of_copy exec shop -- sh -c 'ls /cache | wc -l'
 web=$(field service/web .spec.clusterIP)
 shows "*$web*" of_copy exec shop -- nslookup web.default.svc.cluster.local

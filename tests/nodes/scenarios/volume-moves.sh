@@ -150,7 +150,8 @@ path=$(field "pv/$name" .spec.local.path)
 cluster kill agent-0
 # The controller writes the same after its grace period.
 kubectl patch node agent-0 --subresource status -p '{"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}' >/dev/null
-once '*data-db-0 is restored on server-0 with its data of *ago); its copy on agent-0 is kept*' 0 volume recover --from-node agent-0
+admin volume recover --from-node agent-0 >said
+shows '*data-db-0 is restored on server-0 with its data of *ago); its copy on agent-0 is kept*volume default/data-db-0 *backup *' cat said
 runs_on db-0 server-0
 shows 'saved' inside db-0 'cat /data/table'
 cluster restart agent-0
@@ -158,3 +159,9 @@ shows '' on agent-0 pgrep -f 'log/numbers'
 on agent-0 test -d "${path%/mount/data}"
 shows 'server-0' node_of data-db-0
 shows '!(*leftovers*)' records
+
+# The recovery is undone with what the lost node has written. The volume stays on its new node.
+read -ra undo < <(sed -n 's/^undo, once agent-0 is back: kontiki \(.*data-db-0.*\) --data-dir .*/\1/p' said)
+shows '*node agent-0, kept data*' admin "${undo[@]}" --dry-run
+once '*data-db-0 is restored on server-0*which the node has kept*' 0 "${undo[@]}"
+shows 'unsaved' inside db-0 'cat /data/table'

@@ -54,6 +54,38 @@ once '*+ configmaps/later*which the node has kept*undo: *' "${undo[@]}"
 has_data 'unsaved stopped'
 once '*shop/data keeps its data*' "${undo[@]}"
 
+# A tag that was pushed again goes back with its namespace, from the backup. The undo needs none.
+digest() { "$KONTIKI" image list -n shop -o json | python3 -c 'import json, sys; print(json.load(sys.stdin)["items"][0]["digest"])'; }
+earlier=$(digest) moment=$(date -u +%FT%T.%NZ)
+other_image
+once '*pushed*' image push -n shop --name shop:1 other.tar
+later=$(digest)
+test "$later" != "$earlier"
+once '*keeps its later image docker.io/library/shop:1*kontiki restore -n shop --at rev:*' revert -n shop statefulset/db --to "$moment"
+once "*objects *history, rev:*image shop/docker.io/library/shop:1 *backup *${later:0:19}*undo: *" restore -n shop --at "$moment"
+read -ra undo < <(undo_command)
+test "$(digest)" = "$earlier"
+once '*image shop/docker.io/library/shop:1 *node server-0*undo: *' "${undo[@]}"
+test "$(digest)" = "$later"
+once '*' restore -n shop --at "$moment"
+
+# Data that is later than its backup, and has not changed since the moment, stays.
+inside 'echo noon >/v/table; sleep 0.1'
+once '*shop/data keeps its data, in which no file has changed*volume shop/data *present data*' restore --volumes -n shop --at "$(date -u +%FT%T.%NZ)"
+has_data noon
+
+# A claim that was created again gets the data that the node has kept of its predecessor, as often as it is asked for.
+moment=$(date -u +%FT%T.%NZ)
+remove -n shop statefulset/db pvc/data
+volumes_are_gone
+claim 16Mi
+application
+for _ in 1 2; do
+    once '*volume shop/data *node server-0, kept data*' restore --volumes -n shop pvc/data --at "$moment"
+    has_data noon
+    inside 'echo evening >/v/table'
+done
+
 # A claim that was created again is enlarged for its backup.
 remove -n shop statefulset/db pvc/data
 claim 4Mi
@@ -71,9 +103,31 @@ mkdir partial
 cp scheduled/*.* partial/
 shows '*the backups of shop/data are missing*' ends 10 admin backup verify "$FOLDER/partial"
 
+cp -r scheduled/volumes partial/
+shows '*the backup of the pushed image shop/docker.io/library/shop:1 is missing*' ends 10 admin backup verify "$FOLDER/partial"
+cp -r scheduled/images partial/
+shows '*1 pushed image is whole' ends 0 admin backup verify "$FOLDER/partial"
+
+# The same holds for the first manual backup in a directory, whose objects were recorded before its volumes.
+once '*1 pushed image is included*' backup create -q "$FOLDER/single"
+rm -r single/volumes
+shows '*the backups of shop/data are missing*' ends 10 admin backup verify "$FOLDER/single"
+
+# The schedule verifies its backups by itself.
+once '*verified every 10s*' backup schedule --verify-every 10s
+part=$(find scheduled/images -path '*/blobs/*' -type f -size +100k | sed -n 1p)
+cp "$part" whole
+printf damage | dd of="$part" bs=1 seek=99 conv=notrunc status=none
+shows '*BackupDamaged*other content than was written*' admin status
+cp whole "$part"
+shows '!(*BackupDamaged*)' admin status
+once '*not verified*' backup schedule --verify-every never
+
 # The restore of a lost cluster names the images that it cannot bring back.
 once '*' backup export-keys keys
-once '*pushed image docker.io/library/shop:1 for shop*' restore --cluster --from scheduled --keys keys --at latest --dry-run
+once '*image shop/docker.io/library/shop:1 *backup *' restore --cluster --from scheduled --keys keys --at latest --dry-run
+rm -r partial/images
+once '*lacks its pushed image docker.io/library/shop:1*' restore --cluster --from partial --keys keys --at latest --dry-run
 
 # The node has kept the exact data of the moment, and the image.
 remove namespace shop
@@ -99,14 +153,13 @@ once '!(*statefulset/db*)' undelete namespace/shop
 once '*statefulset/db created*' undelete namespace/shop --at "$moment"
 has_data 'afternoon stopped'
 
-# When the node keeps nothing, the undelete says what to do, and no registry is asked for the image.
+# When the node keeps nothing, the image comes from its backup, and the undelete names the command for the data.
 once '*' config set deleted-volumes-age=0
 remove namespace shop
 shows '' field node/server-0 '.metadata.annotations.kontiki\.local/kept-copies'
 shows '*"nodes":[]*' kubectl -n kube-system get configmaps -l kontiki.local/image -o 'jsonpath={.items[*].data.record}'
-once '*gets a new, empty volume*lacks its pushed image docker.io/library/shop:1*' undelete namespace/shop
+once '*gets a new, empty volume*image shop/docker.io/library/shop:1 *backup *' undelete namespace/shop
 read -ra advice < <(sed -n 's/.*gets its backup of .* with: kontiki //p' said)
-shows '*shop:1*' "$KONTIKI" image list -n shop
-once '*pushed*' image push -n shop --name shop:1 "$CACHE/images/busybox.tar"
+shows '*shop:1*server-0*' "$KONTIKI" image list -n shop
 once '*shop/data is restored*' "${advice[@]}"
 has_data '@(morning|afternoon stopped)'
