@@ -1,4 +1,4 @@
-"""operators.py FIRST..LAST: each seed plays the operator of one namespace, who changes an application and takes it back.
+"""operators.py FIRST..LAST: each seed plays the operator of one namespace, who takes an application back in time.
 
 All seeds act side by side, one step in each round. A round ends with a moment to which later steps can return, and some
 also with a backup of the cluster. At the end a node is lost and returns, and a copy of the cluster starts at a moment.
@@ -12,6 +12,7 @@ import re
 import shlex
 import subprocess
 import sys
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import datetime, timezone
@@ -72,7 +73,7 @@ class Operator:
         self.random, self.namespace, self.moments = random.Random(seed), f'seed-{seed}', moments
         self.claim, self.note, self.image, self.pushes = Claim(), '', '', 0
         self.past, self.steps, self.failure, self.before_recovery = [], [], None, None
-        self.kubeconfig = os.environ['KUBECONFIG']
+        self.kubeconfig, self.sources = os.environ['KUBECONFIG'], []
 
     def kubectl(self, *words, stdin=None):
         return run('kubectl', '--kubeconfig', self.kubeconfig, '-n', self.namespace, *words, stdin=stdin)
@@ -112,7 +113,7 @@ class Operator:
 
     def play(self):
         kind = type(self)
-        steps = [kind.write] * 4 + [kind.restore] * 3 + [kind.delete] * 3 + [kind.move] * 2
+        steps = [kind.write] * 4 + [kind.restore] * 3 + [kind.delete] * 3 + [kind.move, kind.move_and_delete] * 2
         steps += [kind.fill, kind.enlarge, kind.restore_by_name, kind.clone, kind.push, kind.create_again, kind.revert]
         self.do(self.random.choice(steps) if self.moments else kind.install)
 
@@ -135,7 +136,8 @@ class Operator:
         until(lambda: used() == size, PATIENCE, lambda: f'the quota counts {used()} for a volume of {size}', 1)
 
     def apply(self, name, size, source='null'):
-        self.kubectl('apply', '-f', '-', stdin=CLAIM.replace('NAME', name).replace('SIZE', size).replace('SOURCE', source))
+        manifests = CLAIM.replace('NAME', name).replace('SIZE', size).replace('SOURCE', source)
+        self.kubectl('apply', '-f', '-', stdin=manifests)
 
     def install(self):
         self.kubectl('create', 'namespace', self.namespace)
@@ -220,6 +222,11 @@ class Operator:
         self.check()
         same('the source', self.source(said), f'node {last.files.node}, deleted data')
 
+    def move_and_delete(self):
+        self.move()
+        self.write()
+        self.delete()
+
     def restore(self):
         moment, then = self.choose()
         self.go_back(then, self.claim.best(then.state), '--at', moment.time)
@@ -231,6 +238,7 @@ class Operator:
     def source(self, said):
         row = re.search(rf'^volume {self.namespace}/data +(.*?)  ', said, re.MULTILINE)
         assert row, f'the plan lacks the volume: {said}'
+        self.sources.append((self.steps[-1].split()[0], re.sub('node .*, | [0-9a-f]{8}', '', row[1])))
         return row[1]
 
     def go_back(self, then, best, *flags, is_deleted=False):
@@ -350,6 +358,8 @@ def main():
         lose_a_node(each)
         start_a_copy(each, moments, random.Random(first).randrange(ROUNDS))
     failures = sum(bool(one.failure) for one in operators)
+    for (step, source), count in sorted(Counter(source for one in operators for source in one.sources).items()):
+        print(f'{step} from {source}: {count}')
     print(f'{failures} of {len(operators)} seeds have failed')
     sys.exit(bool(failures))
 
