@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures::stream::BoxStream;
@@ -50,8 +50,14 @@ pub(crate) struct Bucket {
     store: Arc<dyn ObjectStore>,
     /// The client for large uploads.
     uploads: Arc<dyn ObjectStore>,
+    /// Replace the two for uploads, once the bucket has asked for checksums. Some stores refuse them.
+    with_checksums: OnceLock<[Arc<dyn ObjectStore>; 2]>,
+    connect_with_checksums: Option<Connect>,
     runtime: Runtime,
 }
+
+/// Creates a client, given its limit for silence.
+type Connect = Box<dyn Fn(&str) -> object_store::Result<Arc<dyn ObjectStore>> + Send + Sync>;
 
 /// The end of an archive.
 pub(crate) struct Tail {
@@ -100,7 +106,9 @@ impl Bucket {
             (KNOWN.lock().expect("no holder panics"), (scheme.to_owned(), bucket.to_owned()));
         if !known.contains_key(&key) {
             let client = |silence| connect(scheme, bucket, silence).map_err(failed);
-            let connected = Self::new(client(SILENCE_MAX)?, client(UPLOAD_MAX)?)?;
+            let mut connected = Self::new(client(SILENCE_MAX)?, client(UPLOAD_MAX)?)?;
+            connected.connect_with_checksums = (scheme == "s3")
+                .then(|| with_checksums(aws::AmazonS3Builder::from_env().with_bucket_name(bucket)));
             known.insert(key.clone(), Box::leak(Box::new(connected)));
         }
         Ok(Some((known[&key], name)))
@@ -108,7 +116,7 @@ impl Bucket {
 
     fn new(store: Arc<dyn ObjectStore>, uploads: Arc<dyn ObjectStore>) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        Ok(Self { store, uploads, runtime })
+        Ok(Self { store, uploads, with_checksums: OnceLock::new(), connect_with_checksums: None, runtime })
     }
 
     /// The names of the objects directly below a prefix, sorted.
@@ -188,8 +196,30 @@ impl Bucket {
 
     /// Writes an object with one request.
     pub(crate) fn put(&self, name: &Name, bytes: &[u8]) -> io::Result<()> {
-        let store = if bytes.len() > SMALL_BYTES { &self.uploads } else { &self.store };
-        self.runtime.block_on(store.put(name, bytes.to_vec().into())).map(drop).map_err(failed)
+        self.upload(bytes.len() > SMALL_BYTES, &|store| {
+            self.runtime.block_on(store.put(name, bytes.to_vec().into())).map(drop).map_err(failed)
+        })
+    }
+
+    /// A bucket with Object Lock refuses uploads without a checksum, in the words of its provider.
+    fn upload(
+        &self,
+        is_large: bool,
+        send: &dyn Fn(&Arc<dyn ObjectStore>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if let Some(clients) = self.with_checksums.get() {
+            return send(&clients[usize::from(is_large)]);
+        }
+        let Err(error) = send(if is_large { &self.uploads } else { &self.store }) else { return Ok(()) };
+        let text = error.to_string().to_lowercase();
+        let is_demand = ["object lock", "content-md5"].iter().any(|words| text.contains(words));
+        let Some(connect) = self.connect_with_checksums.as_ref().filter(|_| is_demand) else {
+            return Err(error);
+        };
+        let clients = [connect(SILENCE_MAX).map_err(failed)?, connect(UPLOAD_MAX).map_err(failed)?];
+        send(&clients[usize::from(is_large)])?;
+        self.with_checksums.get_or_init(|| clients);
+        Ok(())
     }
 
     /// A large file is uploaded in pieces, and appears when it is complete.
@@ -198,12 +228,14 @@ impl Bucket {
         name: &Name,
         content: &dyn Fn(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<u64> {
-        let upload =
-            BufWriter::with_capacity(self.uploads.clone(), name.clone(), PIECE_BYTES).with_max_concurrency(2);
-        let mut writer =
-            io::BufWriter::new(SyncIoBridge::new_with_handle(upload, self.runtime.handle().clone()));
-        content(&mut writer)?;
-        writer.into_inner().map_err(io::IntoInnerError::into_error)?.shutdown()?;
+        self.upload(true, &|store| {
+            let upload =
+                BufWriter::with_capacity(store.clone(), name.clone(), PIECE_BYTES).with_max_concurrency(2);
+            let mut writer =
+                io::BufWriter::new(SyncIoBridge::new_with_handle(upload, self.runtime.handle().clone()));
+            content(&mut writer)?;
+            writer.into_inner().map_err(io::IntoInnerError::into_error)?.shutdown()
+        })?;
         Ok(self.runtime.block_on(self.store.head(name)).map_err(failed)?.size)
     }
 
@@ -257,6 +289,11 @@ fn s3(builder: aws::AmazonS3Builder, silence: &str) -> object_store::Result<aws:
         .with_config(aws::AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_MAX)
         .with_config(aws::AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout), silence)
         .build()
+}
+
+fn with_checksums(builder: aws::AmazonS3Builder) -> Connect {
+    let builder = builder.with_checksum_algorithm(aws::Checksum::SHA256);
+    Box::new(move |silence| Ok(Arc::new(s3(builder.clone(), silence)?)))
 }
 
 fn retry() -> RetryConfig {

@@ -13,17 +13,21 @@ const CONTENT: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 /// keeps the connection open; or `None` for the status 503.
 type Behaviour = fn(usize) -> Option<(&'static str, usize, bool)>;
 
-/// A bucket whose server has one object.
-fn served(behaviour: Behaviour) -> Bucket {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let builder = aws::AmazonS3Builder::new()
+fn client_of(listener: &TcpListener) -> aws::AmazonS3Builder {
+    aws::AmazonS3Builder::new()
         .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
         .with_bucket_name("backups")
         .with_access_key_id("test")
         .with_secret_access_key("test")
         .with_allow_http(true)
         // A limit for whole requests must have no effect.
-        .with_config(aws::AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1ns");
+        .with_config(aws::AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1ns")
+}
+
+/// A bucket whose server has one object.
+fn served(behaviour: Behaviour) -> Bucket {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let builder = client_of(&listener);
     std::thread::spawn(move || {
         let connections = listener.incoming().flatten().enumerate();
         let _open: Vec<TcpStream> =
@@ -66,6 +70,31 @@ fn read(mut reader: Box<dyn Read>) -> io::Result<Vec<u8>> {
 fn a_download_resumes_after_broken_and_silent_connections_and_an_outage() {
     let bucket = served(|number| (!(6..11).contains(&number)).then_some(("one", 4, number == 2)));
     assert_eq!(bucket.open(&"snapshot".into()).and_then(read).unwrap(), CONTENT);
+}
+
+#[test]
+fn uploads_get_checksums_once_a_bucket_with_object_lock_has_asked_for_them() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let store = Arc::new(s3(client_of(&listener), SILENCE_MAX).unwrap());
+    let mut bucket = Bucket::new(store.clone(), store).unwrap();
+    bucket.connect_with_checksums = Some(with_checksums(client_of(&listener)));
+    let serve = |mut connection: TcpStream| {
+        let lines = io::BufReader::new(&connection).lines().map_while(Result::ok);
+        let has_checksum = lines
+            .take_while(|line| line != "body")
+            .filter(|line| line.starts_with("x-amz-checksum-"))
+            .count()
+            > 0;
+        let (status, text) = if has_checksum { (200, "") } else { (400, "needed with Object Lock") };
+        let head = format!("connection: close\r\netag: \"a\"\r\ncontent-length: {}", text.len());
+        write!(connection, "HTTP/1.1 {status} -\r\n{head}\r\n\r\n{text}").unwrap();
+        has_checksum
+    };
+    let server = std::thread::spawn(move || Vec::from_iter(listener.incoming().flatten().take(3).map(serve)));
+    for name in ["one", "two"] {
+        bucket.put(&name.into(), b"body\n").unwrap();
+    }
+    assert_eq!(server.join().unwrap(), [false, true, true]);
 }
 
 #[test]
