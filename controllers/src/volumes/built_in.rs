@@ -36,7 +36,7 @@ impl Binder {
         match provision::step(&claim.tree, &facts) {
             Provision::Create(volume) => {
                 self.create(claim, &volume).await?;
-                let note = provisioning::ignored_parameter(&class.tree)
+                let note = provisioning::ignored_parameter(&class.tree, &volume)
                     .map(|text| warning("UnknownParameter", text));
                 self.event(&resources::CLAIMS, claim, note.as_ref());
             }

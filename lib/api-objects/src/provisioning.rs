@@ -10,6 +10,10 @@ use crate::directories::{HOSTNAME, PROVISIONED_BY, PROVISIONER, annotation};
 use crate::ids::{CopyId, VolumeName};
 use crate::tree::{at, entries_at, set, str_at, strings_at};
 
+/// The options that belong to a mount and not to its file system, so that a node can give them to each pod.
+pub const MOUNT_OPTIONS: [&str; 9] =
+    ["ro", "nosuid", "nodev", "noexec", "noatime", "nodiratime", "relatime", "strictatime", "nosymfollow"];
+
 /// Annotation of a claim: the scheduler has chosen a node, so that a volume may be created.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Annotation of a claim: the operation that restores a backup into it.
@@ -63,13 +67,26 @@ pub fn refusal(claim: &Value, class: &Value) -> Option<String> {
     })
 }
 
-/// A warning about a parameter that has no effect. It is no reason to refuse, because earlier versions ignored all parameters.
-pub fn ignored_parameter(class: &Value) -> Option<String> {
+/// A warning about a parameter or a mount option that has no effect on a new volume. It is no reason to refuse, because earlier
+/// versions ignored all of them.
+pub fn ignored_parameter(class: &Value, volume: &Value) -> Option<String> {
     let mut names = entries_at(class, "parameters").into_iter().map(|(name, _)| name);
-    let name = names.find(|name| PARAMETERS.iter().all(|(known, _)| known != name))?;
+    if let Some(name) = names.find(|name| PARAMETERS.iter().all(|(known, _)| known != name)) {
+        return Some(format!(
+            "the parameter {name} of the class is unknown and has no effect; there are {} and {RECOVER}",
+            FILE_SYSTEM.0
+        ));
+    }
+    let mut options = strings_at(class, "mountOptions").into_iter().flat_map(|option| option.split(','));
+    if volume["spec"]["hostPath"].is_object() {
+        return options.next().map(|option| {
+            format!("the mount option {option} of the class has no effect without the setting sized-volumes")
+        });
+    }
+    let option = options.find(|option| !MOUNT_OPTIONS.contains(option) && *option != "rw")?;
     Some(format!(
-        "the parameter {name} of the class is unknown and has no effect; there are {} and {RECOVER}",
-        FILE_SYSTEM.0
+        "the mount option {option} of the class has no effect; there are {}",
+        MOUNT_OPTIONS.join(", ")
     ))
 }
 
@@ -133,6 +150,9 @@ pub fn volume(claim: &Value, class: &Value, hostname: &str, copy: Option<&str>) 
     if let Some(file_system) = class["parameters"][FILE_SYSTEM.0].as_str() {
         volume["metadata"]["annotations"][FILE_SYSTEM.1] = file_system.into();
     }
+    if let Some(options) = at(class, "mountOptions").filter(|options| options.is_array() && copy.is_some()) {
+        volume["spec"]["mountOptions"] = options.clone();
+    }
     place.assign(&mut volume, hostname);
     volume
 }
@@ -158,6 +178,26 @@ mod tests {
     }
 
     #[test]
+    fn a_mount_option_of_the_class_applies_or_is_named() {
+        for (options, copy, applied, warning) in [
+            (json!(["noatime,noexec"]), Some("first"), 1, ""),
+            (
+                json!(["noatime", "discard"]),
+                Some("first"),
+                2,
+                "discard of the class has no effect; there are",
+            ),
+            (json!(["noexec"]), None, 0, "noexec of the class has no effect without"),
+        ] {
+            let class = json!({"mountOptions": options});
+            let volume = volume(&json!({"metadata": {"uid": "u"}}), &class, "h", copy);
+            assert_eq!(strings_at(&volume, "spec.mountOptions").len(), applied, "{class}");
+            let found = ignored_parameter(&class, &volume).unwrap_or_default();
+            assert!(found.contains(warning) && found.is_empty() == warning.is_empty(), "{found}");
+        }
+    }
+
+    #[test]
     fn what_cannot_be_provided_is_refused() {
         let of_claim = json!({"kind": "PersistentVolumeClaim", "name": "old"});
         let far = json!({"kind": "PersistentVolumeClaim", "name": "old", "namespace": "b"});
@@ -176,7 +216,7 @@ mod tests {
             let found = refusal(&claim, &json!({"parameters": parameters})).unwrap_or_default();
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{claim}: {found}");
         }
-        let warning = |name: &str| ignored_parameter(&json!({"parameters": {name: "xfs"}}));
+        let warning = |name: &str| ignored_parameter(&json!({"parameters": {name: "xfs"}}), &json!({}));
         assert!(warning("fstype").is_some_and(|text| text.contains("fstype of the class is unknown")));
         assert_eq!(warning("fsType"), None);
     }

@@ -180,6 +180,12 @@ mod tests {
     }
 
     #[test]
+    fn the_provisioner_warns_of_exactly_the_options_that_a_node_ignores() {
+        let names = RESTRICTIONS.iter().map(|one| one.0).chain(PREFERENCES.iter().map(|one| one.0));
+        assert_eq!(Vec::from_iter(names), api_objects::provisioning::MOUNT_OPTIONS);
+    }
+
+    #[test]
     fn memory_is_mounted_without_swap_unless_the_kernel_refuses_that() {
         let attempts = |size, has_option: bool| {
             let mut all = Vec::new();
