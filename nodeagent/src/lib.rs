@@ -66,6 +66,7 @@ pub use options::{Capacity, HostCheck, MAX_PODS, NetworkGate, Options, PodRules,
 pub use proto::cri::AuthConfig as RegistryLogin;
 pub use settings::{Kubelet, SettingsError};
 pub use uninstall::{UninstallError, uninstall};
+pub use volumes::copies::obstacle_to_sized_volumes;
 
 use std::sync::Arc;
 use std::time::Duration;

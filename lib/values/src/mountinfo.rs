@@ -12,6 +12,8 @@ pub const PATH: &str = "/proc/self/mountinfo";
 pub struct Mount {
     /// The mount point.
     pub point: PathBuf,
+    /// The type of the file system.
+    pub kind: String,
     /// The device, or another name that depends on the type of the file system.
     pub source: String,
     /// The options of the mount and of its file system, separated by commas.
@@ -41,10 +43,11 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
     let mut fields = line.split(|byte| *byte == b' ');
     let (point, mount_options) = (fields.nth(4)?, fields.next()?);
     // The optional fields end with a hyphen. The type of the file system follows, and then the source.
-    let source = fields.by_ref().skip_while(|field| *field != b"-").nth(2)?;
+    let (kind, source) = (fields.by_ref().skip_while(|field| *field != b"-").nth(1)?, fields.next()?);
     let options = [mount_options, fields.next_back().unwrap_or_default()].join(&b',');
     Some(Mount {
         point: OsString::from_vec(unescape(point)).into(),
+        kind: String::from_utf8_lossy(kind).into_owned(),
         source: String::from_utf8_lossy(&unescape(source)).into_owned(),
         options: String::from_utf8_lossy(&options).into_owned(),
     })

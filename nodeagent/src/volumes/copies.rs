@@ -6,6 +6,7 @@
 
 mod changed;
 pub mod deleted;
+mod devices;
 mod directory;
 mod geometry;
 mod image;
@@ -146,7 +147,9 @@ impl CopyLock<'_> {
         if self.grow(bytes).await.is_err() {
             self.mount().await?;
         }
-        self.run(CopyDirectory::serve).await
+        let namespace = str_at(volume, "spec.claimRef.namespace").to_owned();
+        self.run(move |copy| copy.serve().inspect(|()| deleted::note_namespace(&copy.path(), &namespace)))
+            .await
     }
 
     /// Opens a complete copy for a worker. `None` if the node does not have it.
@@ -214,6 +217,13 @@ impl CopyLock<'_> {
         let Some(length) = self.run(move |copy| copy.length_for(bytes)).await? else { return Ok(()) };
         self.allocate(length).await?;
         self.run(move |copy| copy.grow(bytes)).await
+    }
+
+    /// Tries an enlargement that is due, and returns whether only the pods that have the copy prevent it.
+    pub async fn grows_only_without_its_pods(&self, bytes: u64) -> bool {
+        matches!(self.run(move |copy| copy.length_for(bytes)).await, Ok(Some(_)))
+            && self.is_used_by_pods().await.unwrap_or(false)
+            && matches!(self.grow(bytes).await, Err(VolumeError::Copy(CopyError::GrowsLater(_))))
     }
 
     /// Whether the files are mounted into the directory of a pod.
@@ -379,6 +389,11 @@ pub fn list() -> io::Result<Vec<Listed>> {
 /// Whether a copy has an image, and therefore a file system of its own.
 pub fn has_image(place: &Place) -> bool {
     directory(Path::new(""), place.clone()).extent().is_some()
+}
+
+/// Why the new volumes of this host are directories without a size limit, if they are.
+pub fn obstacle_to_sized_volumes() -> Option<&'static str> {
+    image::obstacle(Path::new(ROOT), rustix::process::geteuid().is_root())
 }
 
 /// What the node reports. `loose` is the space that deleted copies and plain directories take.

@@ -6,17 +6,22 @@ use ::runtime::{PatchKind, Resource};
 use api_objects::copies::Place;
 use api_objects::directories::{self, annotation};
 use api_objects::tree::{list_at, str_at, strings_at};
+use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use values::quantity;
 
-use super::error::{ExpansionError, FailureKind};
+use super::copies::CopyLock;
+use super::error::{CopyError, ExpansionError, FailureKind};
 use super::{Request, VolumeError, copies, empty_dir};
 use crate::events::Severity;
+use crate::model::spec;
 use crate::request::{LONG, within};
 use crate::shared::Shared;
 
+/// How long after its grace period a pod may keep its successor waiting.
+const ENDING_MAX: SignedDuration = SignedDuration::from_mins(1);
 const ERROR: &str = "NodeResizeError";
 /// The conditions of a claim that end with the expansion.
 const CONDITIONS: [&str; 4] = ["FileSystemResizePending", "Resizing", "ControllerResizeError", ERROR];
@@ -70,7 +75,35 @@ pub(super) async fn of_copy(request: Request<'_>, claim: &Value, volume: &Value)
     if_due(request, (claim, volume), |bytes| grow_copy(request.context.shared, &place, volume, bytes)).await
 }
 
-/// The same without a pod. A node may read only the claims of its pods, and the others grow with their next mount.
+/// Some hosts enlarge ext4 only while no pod has it. A new pod therefore does not take the mount over from pods that are ending,
+/// as the replacement of a deleted pod would.
+pub(super) async fn await_ending_pods(
+    request: &Request<'_>,
+    lock: &CopyLock<'_>,
+    volume: &Value,
+    has_mounted: impl Fn(&Pod) -> bool,
+) -> Result<(), VolumeError> {
+    let bytes = api_objects::copies::bytes(volume);
+    if !lock.grows_only_without_its_pods(bytes).await {
+        return Ok(());
+    }
+    let shared = request.context.shared;
+    let own = format!("spec.nodeName={}", shared.options.node_name);
+    let (resource, namespace) = (Resource::of::<Pod>(), spec::namespace(request.pod));
+    let listed = shared.objects.client().list::<Pod>(&resource, namespace, &[("fieldSelector", &own)]).await;
+    let Ok(pods) = listed else { return Ok(()) };
+    let holders = Vec::from_iter(pods.items.iter().filter(|pod| has_mounted(pod)));
+    let is_ending = |pod: &&Pod| {
+        pod.metadata.deletion_timestamp.as_ref().is_some_and(|end| Timestamp::now() - ENDING_MAX < end.0)
+    };
+    if !holders.is_empty() && holders.iter().all(is_ending) {
+        Err(CopyError::AwaitsPods.into())
+    } else {
+        Ok(())
+    }
+}
+
+/// The same as [`of_copy`] without a pod. A node may read only the claims of its pods, and the others grow with their next mount.
 pub(super) async fn of_requested(shared: &Shared, place: &Place, volume: &Value) -> Result<(), VolumeError> {
     let [namespace, name] =
         ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));

@@ -26,7 +26,7 @@ truncate -s 1G disk
 mkfs.ext4 -q -m 0 disk
 plug
 apply storage.k8s.io/v1 StorageClass xfs 'provisioner: kontiki.local/directory, volumeBindingMode: WaitForFirstConsumer,
-  allowVolumeExpansion: true, parameters: {fsType: xfs}'
+  allowVolumeExpansion: true, parameters: {fsType: xfs}, mountOptions: [noatime]'
 claim small 20Mi
 claim growing 200Mi 'storageClassName: xfs'
 user small
@@ -34,6 +34,8 @@ user growing
 runs small
 runs growing
 small=$(copy small) growing=$(copy growing)
+
+shows '*noatime*' kubectl exec growing -- grep ' /d ' /proc/mounts
 
 # The size is a limit, and the figures are those of the volume.
 write small kept 19 >/dev/null
@@ -50,7 +52,12 @@ shows '300Mi' field pvc/growing .status.capacity.storage
 shows '3[0-3][0-9]' metric available_bytes growing
 change pvc/small '{resources: {requests: {storage: 40Mi}}}'
 shows '40Mi' field "pv/$(field pvc/small .spec.volumeName)" .spec.capacity.storage
+# The next pod arrives while its predecessor is still terminating, as in a Deployment.
+pod slow 'volumeMounts: [{name: d, mountPath: /d}], lifecycle: {preStop: {sleep: {seconds: 4}}}' \
+    'volumes: [{name: d, persistentVolumeClaim: {claimName: small}}]'
+runs slow
 remove pod small
+kubectl delete pod slow --wait=false >/dev/null
 user small
 runs small
 shows '40Mi' field pvc/small .status.capacity.storage

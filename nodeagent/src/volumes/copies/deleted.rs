@@ -1,8 +1,9 @@
 //! Removes the data of deleted volumes and retired copies. The agent reads the volume first, and without an answer it keeps
 //! the data.
 
-use std::io;
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::{fs, io};
 
 use ::runtime::{PatchKind, Resource, failure};
 use api_objects::copies::Place;
@@ -17,6 +18,9 @@ use super::{changed, image};
 use crate::request::{SHORT, within};
 use crate::shared::Shared;
 use crate::usage::disk;
+
+/// The file in the directory of a copy that names the namespace of its claim.
+const NAMESPACE: &str = "namespace";
 
 /// The state of the PersistentVolume whose data was set aside.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,13 +47,18 @@ pub fn bytes(deleted: &DeletedVolume) -> u64 {
     }
 }
 
-/// Removes deleted copies, the oldest first, as long as the disk with the volumes is short of space.
+/// Removes deleted copies as long as the disk with the volumes is short of space. Each time, the namespace that keeps the most
+/// loses its oldest, so that the deletions of one tenant displace its own data first.
 pub async fn make_room(shared: &Shared, reason: &str, is_short: impl Fn(&Path) -> bool) -> io::Result<()> {
     if !is_short(Path::new(ROOT)) {
         return Ok(());
     }
+    let measured = on_disk(|root| {
+        let measure = |one: DeletedVolume| (namespace(root, &one), bytes(&one), one);
+        Ok(root.deleted()?.into_iter().map(measure).collect())
+    });
     let mut result = Ok(());
-    for deleted in all().await? {
+    for deleted in order_of_removal(measured.await?) {
         if !is_short(Path::new(ROOT)) {
             break;
         }
@@ -59,6 +68,34 @@ pub async fn make_room(shared: &Shared, reason: &str, is_short: impl Fn(&Path) -
         });
     }
     result
+}
+
+/// `kept` has the namespace and the bytes of each item, the oldest first.
+fn order_of_removal<T>(kept: Vec<(String, u64, T)>) -> Vec<T> {
+    let mut totals = BTreeMap::<String, u64>::new();
+    // What the namespace still keeps when the turn of an item comes.
+    let with_rest = |(namespace, bytes, item)| {
+        let total = totals.entry(namespace).or_default();
+        *total += bytes;
+        (*total, item)
+    };
+    let mut ranked = Vec::from_iter(kept.into_iter().rev().map(with_rest));
+    ranked.sort_by_key(|(rest, _)| *rest);
+    ranked.into_iter().rev().map(|(_, item)| item).collect()
+}
+
+/// Records in the directory of a copy whose data it has. A failure only makes it count with the data of no namespace.
+pub(super) fn note_namespace(directory: &Path, namespace: &str) {
+    let file = directory.join(NAMESPACE);
+    if fs::read_to_string(&file).ok().as_deref() != Some(namespace) {
+        let _ = fs::write(file, namespace);
+    }
+}
+
+/// Empty if it is unknown. The directory of a volume of the type hostPath has only the files of its pods.
+fn namespace(root: VolumeRoot<'_>, deleted: &DeletedVolume) -> String {
+    let read = |_| fs::read_to_string(root.0.join(deleted.file()).join(NAMESPACE)).ok();
+    deleted.place.copy.as_ref().and_then(read).unwrap_or_default()
 }
 
 /// Reads the volume of deleted data, and gives it the data back if it has been spared, undeleted or restored.
@@ -142,6 +179,19 @@ mod tests {
     use api_objects::directories::{PROVISIONED_BY, PROVISIONER, RELEASED};
 
     use super::*;
+
+    #[test]
+    fn the_namespace_that_keeps_the_most_loses_its_oldest_data() {
+        let order = |kept: &[(&str, u64)]| {
+            let numbered = kept.iter().enumerate();
+            order_of_removal(
+                numbered.map(|(at, (namespace, bytes))| ((*namespace).to_owned(), *bytes, at)).collect(),
+            )
+        };
+        assert_eq!(order(&[("shop", 5), ("lab", 100), ("lab", 1), ("lab", 100)]), [1, 2, 3, 0]);
+        assert_eq!(order(&[("shop", 150), ("lab", 100), ("lab", 100)]), [1, 0, 2]);
+        assert_eq!(order(&[("a", 5), ("b", 5), ("a", 0), ("a", 0)]), [0, 1, 2, 3]);
+    }
 
     #[test]
     fn data_is_given_up_only_if_its_volume_is_gone_or_names_other_data() {

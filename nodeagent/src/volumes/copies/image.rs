@@ -15,7 +15,8 @@ use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 use values::mountinfo;
 
-use super::geometry::{Format, Support};
+use super::devices;
+use super::geometry::{Format, MIB, Support};
 use crate::volumes::error::CopyError;
 use crate::volumes::program::ProgramError;
 use crate::volumes::{VolumeError, disk, mounts};
@@ -37,17 +38,25 @@ pub(super) struct Image {
 
 /// Whether a node can have images below `root`.
 pub(super) fn support(root: &Path) -> Support {
+    Support { obstacle: obstacle(root, true), has_xfs: is_installed("mkfs.xfs") }
+}
+
+/// Why a node cannot have images below `root`. Only the user of the agent can try to open the devices.
+pub(super) fn obstacle(root: &Path, is_user_of_agent: bool) -> Option<&'static str> {
     let system = root.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
-    let obstacle = if File::options().read(true).write(true).open("/dev/loop-control").is_err() {
+    let control = Path::new("/dev/loop-control");
+    let opens = || File::options().read(true).write(true).open(control).is_ok();
+    if !control.exists() || (is_user_of_agent && !opens()) {
         Some("it has no loop devices")
+    } else if !devices::next_has_a_file() {
+        Some("its /dev has no file for the next loop device, as in many containers")
     } else if !["mkfs.ext4", "e2fsck", "losetup", "mount"].into_iter().all(is_installed) {
         Some("the package e2fsprogs or util-linux is not installed")
     } else if system.is_some_and(|system| WITHOUT_ALLOCATION.contains(&(system.f_type as u32))) {
         Some("the file system of its disk cannot allocate space in advance")
     } else {
         None
-    };
-    Support { obstacle, has_xfs: is_installed("mkfs.xfs") }
+    }
 }
 
 fn is_installed(program: &str) -> bool {
@@ -137,8 +146,7 @@ impl Image {
         let file = File::options().write(true).open(&self.file).map_err(failed())?;
         let before = file.metadata().map_err(failed())?.len();
         let length = length.max(before);
-        let allocated =
-            rustix::io::retry_on_intr(|| rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, length));
+        let allocated = allocate_in_steps(&file, length);
         if allocated.is_err() {
             // A partial allocation would keep the disk full.
             let _ = file.set_len(before);
@@ -160,7 +168,7 @@ impl Image {
         let format = format(self.directory())?;
         if let Some(device) = self.attached()? {
             // Another mount namespace still has the file system. Two devices for one image would destroy it.
-            return self.mount_from(&device, format, format.mount_options());
+            return self.mount_from(&device, format);
         }
         // xfs replays its log when it is mounted, and has no further check.
         if format == Format::Ext4 {
@@ -170,16 +178,29 @@ impl Image {
     }
 
     fn mount_on_new_device(&self, format: Format) -> Result<(), VolumeError> {
-        self.mount_from(&self.file, format, &format!("loop,{}", format.mount_options()))?;
-        // Without it, the host caches each block twice. Not every disk permits it.
-        let _ = self.run("losetup", "--direct-io=on", &[self.device()?.as_ref()]);
-        Ok(())
+        let cannot_mount = |error| CopyError::Mount { image: self.file.clone(), error };
+        let name = self.run("losetup", "--find --show", &[self.file.as_ref()]).map_err(cannot_mount)?;
+        let device = Path::new(name.trim());
+        // A device that is open is detached only when it is last closed, which is after its last mount.
+        let held = File::open(device);
+        let set = |flags| self.run("losetup", flags, &[device.as_ref()]);
+        set("--detach").map_err(cannot_mount)?;
+        let _held = held.map_err(VolumeError::io("open", device))?;
+        // Without direct I/O, the host caches each block twice. It needs sectors as large as those of the disk, and not every
+        // disk permits it. Small sectors come first, because the direct I/O of applications may depend on them.
+        if set("--direct-io=on").is_err()
+            && set("--sector-size 4096").is_ok()
+            && set("--direct-io=on").is_err()
+        {
+            let _ = set("--sector-size 512");
+        }
+        self.mount_from(device, format)
     }
 
-    fn mount_from(&self, source: &Path, format: Format, options: &str) -> Result<(), VolumeError> {
+    fn mount_from(&self, source: &Path, format: Format) -> Result<(), VolumeError> {
         fs::create_dir_all(&self.point).map_err(VolumeError::io("create", &self.point))?;
         // Without -w, mount falls back to a read-only mount.
-        let arguments = format!("-w -t {} -o {options}", format.name());
+        let arguments = format!("-w -t {} -o {}", format.name(), format.mount_options());
         if let Err(error) = self.run("mount", &arguments, &[source.as_ref(), self.point.as_ref()]) {
             let _ = fs::remove_dir(&self.point);
             return Err(CopyError::Mount { image: self.file.clone(), error }.into());
@@ -298,6 +319,21 @@ impl Image {
             .stdin(self.lock.try_clone()?)
             .output()
     }
+}
+
+/// xfs wants free space for the whole range of a call, also where the file already has its blocks.
+fn allocate_in_steps(file: &File, length: u64) -> Result<(), Errno> {
+    let (mut start, mut step) = (0, length);
+    while start < length {
+        step = step.min(length - start);
+        match rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), start, step))
+        {
+            Ok(()) => start += step,
+            Err(Errno::NOSPC) if step > MIB => step = (step / 2).next_multiple_of(MIB),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Finds a file in the table of loop devices. `name` is the end of its path.

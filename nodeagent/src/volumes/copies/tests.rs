@@ -22,7 +22,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(format: Option<Format>, mib: u64, stage: Stage) -> Option<Self> {
-        let folder = tempfile::tempdir().unwrap();
+        Self::within(tempfile::tempdir().unwrap(), format, mib, stage)
+    }
+
+    fn within(folder: tempfile::TempDir, format: Option<Format>, mib: u64, stage: Stage) -> Option<Self> {
         let support = image::support(folder.path());
         let no_xfs = (format == Some(Format::Xfs) && !support.has_xfs).then_some("mkfs.xfs is missing");
         if let Some(obstacle) = format.and(support.obstacle.or(no_xfs)) {
@@ -93,6 +96,37 @@ fn an_image_holds_its_size_and_little_more_and_grows() {
         assert!(fits(larger), "{format:?} of {larger} MiB has {}", one.free_mib());
         assert_eq!((one.copy.size(), one.read(), one.has_holes()), (larger * MIB, "precious".into(), false));
     }
+}
+
+/// The outer image is the disk of a host: it has xfs, and its device gets sectors of 4 KiB.
+#[test]
+fn an_image_fills_most_of_a_host_with_xfs_and_large_sectors_and_has_direct_io() {
+    let Some(host) = Fixture::new(Some(Format::Xfs), 400, Stage::Served) else { return };
+    host.copy.detach().unwrap();
+    let mut attach = Command::new("losetup");
+    attach.args(["--find", "--show", "--sector-size=4096"]).arg(host.copy.path().join("image"));
+    let disk = String::from_utf8(attach.output().unwrap().stdout).unwrap();
+    let mounted = host.copy.mount();
+    assert!(Command::new("losetup").args(["--detach", disk.trim()]).status().unwrap().success());
+    mounted.unwrap();
+
+    let folder = tempfile::tempdir_in(host.copy.files()).unwrap();
+    let one = Fixture::within(folder, Some(Format::Ext4), 250, Stage::Served).unwrap();
+    one.write();
+    one.copy.allocate(one.copy.length_for(330 * MIB).unwrap().unwrap()).unwrap();
+    one.copy.grow(330 * MIB).unwrap();
+    assert!(one.run("fstrim", &[]) && one.has_holes());
+    one.copy.allocate(0).unwrap();
+    assert_eq!((one.read(), one.has_holes()), ("precious".into(), false));
+
+    let before = one.copy.extent();
+    assert!(one.copy.allocate(600 * MIB).is_err());
+    assert_eq!(one.copy.extent(), before);
+    assert!(host.free_mib() > 20, "a failure has left {} MiB", host.free_mib());
+
+    let mut list = Command::new("losetup");
+    list.args(["--noheadings", "--raw", "--output=DIO,AUTOCLEAR", "-j"]).arg(one.copy.path().join("image"));
+    assert_eq!(String::from_utf8(list.output().unwrap().stdout).unwrap().trim(), "1 1");
 }
 
 /// Creates files until no block is left, the large ones last. Returns their sizes.

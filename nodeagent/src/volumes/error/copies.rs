@@ -38,6 +38,8 @@ pub enum CopyError {
          been deleted and one starts again: {0}"
     )]
     GrowsLater(ProgramError),
+    #[error("it is enlarged as soon as the pods that are terminating have released it")]
+    AwaitsPods,
     #[error("the copy {copy} is in use on the node")]
     InUse { copy: String },
     #[error("the copy {copy} is kept because pods may have written to it")]

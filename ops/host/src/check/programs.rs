@@ -34,11 +34,16 @@ pub(super) fn check(wanted: &IntendedUse) -> Finding {
 pub(super) fn check_volumes() -> Finding {
     let lacks = |programs: &[&str]| programs.iter().any(|program| shell::find(program).is_none());
     let unlimited = "so volumes are directories without a size limit";
-    if !std::path::Path::new("/dev/loop-control").exists() {
-        Finding::warn("volumes", format!("the host has no loop devices, {unlimited}"), "modprobe loop")
-    } else if lacks(&["mkfs.ext4", "e2fsck", "resize2fs", "losetup", "mount"]) {
+    if lacks(&["mkfs.ext4", "e2fsck", "resize2fs", "losetup", "mount"]) {
         let fix = packages::advice(&["e2fsprogs", "xfsprogs", "mount"]);
         Finding::warn("volumes", format!("e2fsprogs or losetup is missing, {unlimited}"), fix)
+    } else if let Some(obstacle) = nodeagent::obstacle_to_sized_volumes() {
+        let fix = if obstacle.contains("loop") {
+            "modprobe loop; in a container, mount the /dev of its host"
+        } else {
+            "mount a disk with ext4, xfs or btrfs on /var/lib/kontiki/volumes"
+        };
+        Finding::warn("volumes", format!("the host cannot mount images, {unlimited}: {obstacle}"), fix)
     } else if lacks(&["mkfs.xfs", "xfs_growfs"]) {
         let text = "xfsprogs is missing, so large volumes get ext4, whose backups pause pods for longer";
         Finding::warn("volumes", text, packages::advice(&["xfsprogs"]))
