@@ -146,12 +146,11 @@ async fn of_copy(request: Request<'_>, place: &Place) -> Result<(), VolumeError>
     // Another volume of the pod may have the same claim.
     if !files.is_mounted()? {
         let writer = Some(request.pod).filter(|_| !only_reads(&request));
-        let source = lock.open_for_pod(&volume, writer).await?;
         if place.copy.is_some() {
             expansion::await_ending_pods(&request, &lock, &volume, |other| has_mounted(&request, other))
                 .await?;
         }
-        mount(&source, path)?;
+        mount(&lock.open_for_pod(&volume, writer).await?, path)?;
         if place.copy.is_some() {
             mounts::restrict(path, &strings_at(&volume, "spec.mountOptions"))?;
         }

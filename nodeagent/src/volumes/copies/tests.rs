@@ -214,7 +214,8 @@ fn a_copy_that_is_set_aside_again_keeps_the_time_of_its_last_change() {
         let written = one.copy.files().metadata().unwrap().ctime();
         let [first, second] = [5, 9].map(|now| {
             one.copy.set_aside(&json!({"spec": {"claimRef": {"uid": "a"}}}), now).unwrap();
-            super::changed::read(&one.copy.root, &one.copy.root().deleted().unwrap()[0])
+            let kept = &one.copy.root().deleted().unwrap()[0];
+            super::changed::read(&one.copy.root.join(kept.file()), kept)
         });
         assert!(first.as_second() >= written);
         assert_eq!(first, second);
