@@ -37,7 +37,7 @@ mod member;
 mod monitoring;
 mod node;
 mod notify;
-mod plan;
+mod parts;
 mod recover;
 mod rehearsal;
 mod restore;

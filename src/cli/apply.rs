@@ -13,7 +13,7 @@ use netproxy::views::items;
 
 use super::api::{Api, ApiFlags, JSON, ObjectArgs, Resource};
 use super::member::Output;
-use super::plan;
+use super::parts;
 use super::table::{cell, safe};
 
 pub(super) const TRANSACTIONS: &str = "/kontiki/v1/transactions";
@@ -261,7 +261,7 @@ impl Commit {
         };
         let mut lines: Vec<String> = items(&report["items"]).iter().map(item).collect();
         lines.extend(items(&report["warnings"]).iter().map(|warning| format!("! {}", cell(warning))));
-        lines.extend(plan::in_report(report));
+        lines.extend(parts::in_report(report));
         lines.push(match (&report["firstRevision"], &report["lastRevision"]) {
             _ if self.dry_run => "nothing was changed; repeat the command without --dry-run".to_owned(),
             (Value::Null, _) => "nothing had to be changed".to_owned(),

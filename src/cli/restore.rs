@@ -27,7 +27,7 @@ use kontiki_volumes::operations::restored::Restored;
 use super::backup::{CommandOutput, directory};
 use super::member::{Connection, Output};
 use super::rehearsal::{Source, Volumes, create_server_dir, destination, listed};
-use super::{plan, volume};
+use super::{parts, volume};
 use report::report;
 
 /// The default of `--wait-for-nodes`.
@@ -100,7 +100,7 @@ impl Restore {
             (Some(from), Some(keys)) => self.print(self.whole(from, keys)?),
             _ if self.volumes => run(self.with_data(progress)),
             _ => run(self.objects()).and_then(|restored| {
-                let text = Vec::from_iter([report(&restored)].into_iter().chain(plan::text(&restored.plan)))
+                let text = Vec::from_iter([report(&restored)].into_iter().chain(parts::text(&restored.plan)))
                     .join("\n");
                 self.print(self.with_undo((json!(restored), text), &restored, false))
             }),
@@ -197,7 +197,7 @@ impl Restore {
             lines.extend(Some(ended.text()).filter(|text| !text.is_empty()));
             parts.extend(ended.parts());
         }
-        lines.extend(plan::text(&parts));
+        lines.extend(parts::text(&parts));
         json["plan"] = json!(parts);
         let has_replaced = ended.as_ref().is_ok_and(volume::Ended::has_replaced);
         self.print(self.with_undo((json, lines.join("\n")), &restored, has_replaced)).and(ended?.result())

@@ -10,7 +10,7 @@ use netproxy::views::items;
 use super::api::{ApiFlags, ObjectArgs, words};
 use super::history::difference;
 use super::member::Output;
-use super::plan;
+use super::parts;
 use super::table::cell;
 
 #[derive(Debug, Args)]
@@ -65,7 +65,7 @@ impl Revert {
             let [from, to] = ["from", "to"].map(|side| &report[side]["revision"]);
             let mut lines = vec![difference(&report)];
             lines.extend(items(&report["warnings"]).iter().map(|warning| format!("! {}", cell(warning))));
-            lines.extend(plan::in_report(&report));
+            lines.extend(parts::in_report(&report));
             lines.push(if report["items"][0]["result"] == "unchanged" {
                 format!("{name} unchanged")
             } else if self.dry_run {

@@ -25,7 +25,7 @@ pub(super) use restored::follow_restore;
 pub(super) use session::Session;
 
 use super::member::{Connection, Output};
-use super::plan;
+use super::parts;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Volume {
@@ -187,7 +187,7 @@ impl Common {
         let (parts, undo) = (ended.parts(), ended.undo_commands(&self.connection.flags()));
         let own = Some(ended.text()).filter(|text| !text.is_empty());
         let lines =
-            Vec::from_iter(own.into_iter().chain(plan::text(&parts)).chain(undo.iter().map(Undo::line)));
+            Vec::from_iter(own.into_iter().chain(parts::text(&parts)).chain(undo.iter().map(Undo::line)));
         let mut json = json!({"operations": ended.json(), "notes": ended.notes});
         if !parts.is_empty() {
             (json["plan"], json["undo"]) =

@@ -125,11 +125,7 @@ impl Orders {
                 }
                 sent
             }
-            Order::LastChange(place) => {
-                let opened = copies::lock(&self.shared, &place).await.open().await?;
-                let opened = opened.ok_or(OrderError::Missing { volume: place.volume })?;
-                Ok(Outcome { last_change: copies::last_change(opened).await, ..Outcome::default() })
-            }
+            Order::LastChange(place) => self.last_change(place).await,
             Order::Receive(target) => {
                 let busy = OrderError::Busy { limit: RECEIVERS_MAX, what: "incoming volumes" };
                 let (_turn, _guards) =
@@ -152,6 +148,12 @@ impl Orders {
                 Ok(Outcome::default())
             }
         }
+    }
+
+    async fn last_change(&self, place: Place) -> Result<Outcome, OrderError> {
+        let opened = copies::lock(&self.shared, &place).await.open().await?;
+        let opened = opened.ok_or(OrderError::Missing { volume: place.volume })?;
+        Ok(Outcome { last_change: copies::last_change(opened).await, ..Outcome::default() })
     }
 
     /// Waits for the other orders that back up, fill or remove the copies, such as an attempt whose server is gone.

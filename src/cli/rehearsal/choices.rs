@@ -18,7 +18,7 @@ use restore_plan::{
 };
 
 use super::{Source, destination};
-use crate::cli::plan;
+use crate::cli::parts;
 
 /// What a restored cluster or a copy gets.
 pub(in crate::cli) struct ClusterPlan {
@@ -143,7 +143,7 @@ impl Source {
 impl ClusterPlan {
     /// The table, after a line break.
     pub(in crate::cli) fn text(&self) -> String {
-        plan::text(&self.parts).map(|table| format!("\n{table}")).unwrap_or_default()
+        parts::text(&self.parts).map(|table| format!("\n{table}")).unwrap_or_default()
     }
 
     /// Tells the first server where the images are.

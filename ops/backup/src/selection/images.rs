@@ -1,6 +1,8 @@
 //! Reads and writes the records of the pushed images of a restore. They are in the transaction of the objects, so no pod
 //! starts before the name of its image has a meaning.
 
+use std::path::PathBuf;
+
 use api_objects::images::{self, Record};
 use command::failure::Failure;
 use jiff::Timestamp;
@@ -8,13 +10,13 @@ use raft_store::{Key, View};
 use restore_plan::{ImageChoice, ImageStates};
 
 use super::volumes::tree;
-use super::{Encoder, NAMESPACES, Plan, Sources, States, new_uid};
+use super::{Encoder, NAMESPACES, Plan, States, new_uid};
 
 /// What exists of the images that the namespace had; with `named`, of those that this object uses.
 pub(super) fn states(
     namespace: &str,
     named: Option<&Key>,
-    sources: &Sources<'_>,
+    backup_of: &dyn Fn(&Record) -> Option<PathBuf>,
     states: States<'_>,
 ) -> Vec<(Key, ImageStates)> {
     let uid = |view: &View| view.find(NAMESPACES, "", namespace).map(|entry| entry.object.uid.to_string());
@@ -33,7 +35,7 @@ pub(super) fn states(
         }
         let others = now.iter().map(|(_, record)| record);
         let own = now.iter().find(|(other, _)| *other == key).map(|(_, record)| record.clone());
-        let backup = (sources.backup_of)(&then);
+        let backup = backup_of(&then);
         (key, ImageStates::new(then, own, others, backup))
     };
     then.into_iter().map(described).collect()
