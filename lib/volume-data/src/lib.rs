@@ -3,6 +3,7 @@
 //! A server sends [`orders`] to a node in [`frames`]. The node starts a [`worker`] for one of the [`jobs`], and relays its frames.
 //! The worker has no access to the destination of backups: the [`server`] answers its requests from a [`storage`].
 
+pub mod cache;
 pub mod frames;
 pub mod jobs;
 pub mod orders;

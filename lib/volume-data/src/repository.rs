@@ -4,8 +4,10 @@
 
 mod backend;
 mod backup;
+mod gaps;
 mod maintenance;
 mod nodes;
+mod packs;
 mod restore;
 mod source;
 

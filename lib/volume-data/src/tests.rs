@@ -217,12 +217,20 @@ fn order(
     repositories: &[&Arc<Memory>],
     on: impl FnMut(&Message),
 ) -> Result<Outcome, Error> {
+    order_with(job, tuning, &storages(repositories), on)
+}
+
+fn order_with(
+    job: &Job,
+    tuning: Tuning,
+    storages: &[Arc<dyn Storage>],
+    on: impl FnMut(&Message),
+) -> Result<Outcome, Error> {
     let rights = if matches!(job, Job::Backup { .. }) { Rights::Append } else { Rights::Read };
-    let storages = storages(repositories);
     block_on(async {
         let (server_end, node_end) = tokio::io::duplex(1 << 20);
         let worker = Worker::tuned(job, tuning).await.unwrap();
-        tokio::join!(server::serve(server_end, &storages, rights, |_| {}), relay(worker, node_end, on)).0
+        tokio::join!(server::serve(server_end, storages, rights, |_| {}), relay(worker, node_end, on)).0
     })
 }
 

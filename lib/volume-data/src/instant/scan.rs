@@ -92,17 +92,18 @@ impl Visit for Scan<'_> {
             summary.differs |= !entry.is_directory() || self.before.as_ref() != Some(&entry);
         }
         summary.data_bytes += data_bytes / entry.stamp.links.max(1);
+        summary.hole_bytes = summary.hole_bytes.saturating_add(entry.bytes() - data_bytes);
         match content {
             Content::Hot => summary.hot_bytes += data_bytes,
             Content::New => {
-                summary.due_length += entry.bytes();
+                summary.due_bytes += data_bytes;
                 summary.new_bytes += data_bytes;
                 summary.new_files += u64::from(is_file);
             }
-            Content::Captured(_) => summary.due_length += entry.bytes(),
+            Content::Captured(_) => summary.due_bytes += data_bytes,
             Content::Same => {}
         }
-        self.records.push(&Record { number: self.records.count(), entry, content })
+        self.records.push(&Record { number: self.records.count(), entry, content, data_bytes })
     }
 
     fn mount(&mut self, path: &[u8]) {

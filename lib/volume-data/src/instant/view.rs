@@ -26,6 +26,8 @@ pub(crate) struct Record {
     pub number: u64,
     pub entry: Entry,
     pub content: Content,
+    /// The length of the content without its holes.
+    pub data_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,8 +48,10 @@ pub(crate) struct Summary {
     pub differs: bool,
     /// The size of all files, without holes and with each inode once.
     pub data_bytes: u64,
-    /// The sum of the lengths of the files that are new or captured.
-    pub due_length: u64,
+    /// The length of all holes, once for each name.
+    pub hole_bytes: u64,
+    /// The size of the files that are new or captured, without holes.
+    pub due_bytes: u64,
     pub(super) new_files: u64,
     /// These sizes are without holes.
     pub(super) new_bytes: u64,

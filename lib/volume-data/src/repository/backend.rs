@@ -83,16 +83,6 @@ impl Backend {
         })
     }
 
-    /// Opens the repository with settings that hold only for the result, because an existing configuration is never replaced.
-    pub fn open_with(
-        self: &Arc<Self>,
-        change: impl FnOnce(&mut ConfigFile),
-    ) -> Result<Repository<OpenStatus>> {
-        let mut configuration = self.open()?.config().clone();
-        change(&mut configuration);
-        self.create(configuration)
-    }
-
     pub fn create(self: &Arc<Self>, configuration: ConfigFile) -> Result<Repository<OpenStatus>> {
         let created =
             self.unopened()?.init_with_config(&self.credentials, &KeyOptions::default(), configuration);
@@ -167,10 +157,22 @@ impl Backend {
         *lock(&self.prefetched) = blobs;
     }
 
-    /// Sends the last draft to the server, and returns its id.
-    pub fn publish(&self) -> Result<Id> {
+    /// Writes a small file that this job will read again.
+    pub fn add(&self, name: Name, content: Bytes) -> Result<()> {
+        self.put(name, std::slice::from_ref(&content)).map(|()| lock(&self.cache).insert(name, content))
+    }
+
+    /// Keeps a changed snapshot as a draft, and gives it its id.
+    pub fn draft(self: &Arc<Self>, snapshot: SnapshotFile) -> Result<SnapshotFile> {
+        self.explain("write the snapshot", self.open()?.save_snapshots(vec![snapshot.clone()]))?;
+        let id = lock(&self.drafts).last().expect("rustic has just written it").0.id;
+        Ok(SnapshotFile { id: id.into(), ..snapshot })
+    }
+
+    /// Sends the last draft to the server.
+    pub fn publish(&self) -> Result<()> {
         let (name, content) = lock(&self.drafts).pop().expect("each pass writes a draft");
-        self.put(name, &[content]).map(|()| name.id)
+        self.put(name, &[content])
     }
 
     /// Reads a file without checking it. Only snapshots are cached if they are damaged, and these are checked at each use.
@@ -274,6 +276,7 @@ impl WriteBackend for Backend {
             lock(&self.drafts).push((name, content.slice().concat().into()));
             return Ok(());
         }
+        // Another server may have created the repository meanwhile.
         if name.kind == Kind::Config && self.noted(self.exists())? {
             return Ok(());
         }

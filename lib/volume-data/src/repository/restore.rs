@@ -13,7 +13,7 @@ use rustic_core::repofile::{BlobType, Node, SnapshotFile, SnapshotId};
 use rustic_core::{DataId, Id, IndexedFullStatus, Repository, TreeId};
 
 use super::backend::Backend;
-use super::{BLOB_BYTES, TOP, nodes};
+use super::{TOP, gaps, nodes};
 use crate::failure::{Context as _, Error, Result, quoted};
 use crate::link::Link;
 use crate::orders::{Outcome, RepositoryKey};
@@ -33,8 +33,6 @@ struct Restore<'a> {
     backend: &'a Backend,
     repository: &'a Repository<IndexedFullStatus>,
     writer: Writer,
-    /// The id of a whole blob of zeros, which need not be read.
-    hole: DataId,
     batch: Vec<Item>,
     /// The pack and position of each blob of the batch.
     locations: Vec<(Id, Range<u32>)>,
@@ -66,7 +64,6 @@ pub(crate) fn restore(
         backend: &backend,
         repository: &backend.indexed(Repository::to_indexed)?,
         writer,
-        hole: hash(&vec![0; BLOB_BYTES]).into(),
         batch: Vec::new(),
         locations: Vec::new(),
         batch_bytes: 0,
@@ -117,7 +114,7 @@ impl Restore<'_> {
             let missing = |_| Error::Damaged(format!("the repository lacks a part of {}", quoted(path)));
             let indexed = self.repository.get_index_entry(id).map_err(missing)?;
             let (location, length) = (indexed.location, u64::from(indexed.data_length()));
-            if *id == self.hole {
+            if gaps::is_hole(*id, length) {
                 self.link.advance(length);
             } else {
                 self.locations

@@ -1,6 +1,5 @@
 //! Gives the files of a view to rustic, and accounts for each of them, because rustic silently skips what it cannot read.
 
-use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
@@ -11,14 +10,12 @@ use jiff::Timestamp;
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
 
 use super::backend::Backend;
-use super::{TOP, nodes};
+use super::gaps::{EMPTY_DIRECTORY, Gaps, Incomplete};
+use super::{BLOB_BYTES, TOP, nodes};
 use crate::failure::{Error, Result};
 use crate::instant::{Content, Record, View};
 use crate::link::{Link, lock};
 use crate::tree::{Contents, Kind, Records};
-
-/// The blob of a directory without entries. An application may well have a file with this content.
-pub(super) const EMPTY_DIRECTORY: &[u8] = b"{\"nodes\":[]}\n";
 
 /// The source of one run of rustic.
 #[derive(Clone)]
@@ -35,14 +32,19 @@ pub(super) struct Reader {
     record: Record,
     contents: Option<Contents>,
     offset: u64,
+    /// Up to here, each blob is known to have data.
+    data_end: u64,
+    /// The bytes that rustic has got.
+    given: u64,
+    /// As in [`Gaps::Holes`].
+    holes: Vec<(usize, u64)>,
+    is_like_empty_directory: bool,
 }
 
 struct Run {
     link: Arc<Link>,
     backend: Arc<Backend>,
     view: Arc<View>,
-    /// The files that an earlier run has deferred, if this run is for them.
-    only: Option<BTreeSet<u64>>,
     tally: Mutex<Tally>,
 }
 
@@ -51,32 +53,22 @@ struct Tally {
     /// The entries other than directories that were given to rustic, and those of them that could not be read.
     given: u64,
     missed: u64,
-    /// The files with the content [`EMPTY_DIRECTORY`].
-    deferred: BTreeSet<u64>,
+    incomplete: Incomplete,
     is_complete: bool,
     failure: Option<Error>,
 }
 
 impl Source {
-    pub fn new(
-        link: &Arc<Link>,
-        backend: &Arc<Backend>,
-        view: &Arc<View>,
-        only: Option<BTreeSet<u64>>,
-    ) -> Self {
+    pub fn new(link: &Arc<Link>, backend: &Arc<Backend>, view: &Arc<View>) -> Self {
         let (link, backend, view) = (link.clone(), backend.clone(), view.clone());
-        Self(Arc::new(Run { link, backend, view, only, tally: Mutex::default() }))
+        Self(Arc::new(Run { link, backend, view, tally: Mutex::default() }))
     }
 
-    /// Checks that each file is stored, reported to the view as missed, or deferred. Returns the deferred ones.
-    pub fn account(&self, stored: u64) -> Result<BTreeSet<u64>> {
+    /// Checks that each file is stored, or reported to the view as missed. Returns those that are stored with gaps.
+    pub fn account(&self, stored: u64) -> Result<Incomplete> {
         let tally = std::mem::take(&mut *lock(&self.0.tally));
         match tally.failure {
-            None if tally.is_complete
-                && stored + tally.missed + tally.deferred.len() as u64 == tally.given =>
-            {
-                Ok(tally.deferred)
-            }
+            None if tally.is_complete && stored + tally.missed == tally.given => Ok(tally.incomplete),
             failure => Err(failure.unwrap_or(Error::Incomplete)),
         }
     }
@@ -120,7 +112,7 @@ impl Entries {
             lock(&run.tally).is_complete = true;
             return Ok(None);
         };
-        let path = PathBuf::from_iter([OsStr::new(TOP), OsStr::from_bytes(&record.entry.path)]);
+        let path = path_of(&record);
         let mut node = nodes::node(path.file_name().expect("a path ends with a name"), &record.entry)?;
         if let Content::Captured(_) = record.content {
             // A mapped page of the file may still be dirty, and so change without a new ctime. With this value, the live pass of the
@@ -128,59 +120,80 @@ impl Entries {
             node.meta.ctime = Some(Timestamp::UNIX_EPOCH);
         }
         lock(&run.tally).given += u64::from(!record.entry.is_directory());
-        Ok(Some(ReadSourceEntry {
-            path,
-            node,
-            open: Some(Reader { run, record, contents: None, offset: 0 }),
-        }))
+        let reader = Reader {
+            run,
+            record,
+            contents: None,
+            offset: 0,
+            data_end: 0,
+            given: 0,
+            holes: Vec::new(),
+            is_like_empty_directory: false,
+        };
+        Ok(Some(ReadSourceEntry { path, node, open: Some(reader) }))
     }
 }
 
 impl Run {
     /// The pause captures hot and missed files anyway.
     fn skips(&self, record: &Record) -> bool {
-        (record.content == Content::Hot && record.entry.kind == Kind::File)
-            || self.view.has_missed(record)
-            || self.only.as_ref().is_some_and(|only| !only.contains(&record.number))
+        (record.content == Content::Hot && record.entry.kind == Kind::File) || self.view.has_missed(record)
     }
 }
 
 impl Read for Reader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self.read_next(buffer) {
-            Ok(Some(length)) => return Ok(length),
-            Ok(None) => drop(lock(&self.run.tally).deferred.insert(self.record.number)),
-            Err(error) => {
-                self.run.view.miss(&self.record, &error);
+        self.read_next(buffer)
+            .inspect_err(|error| {
+                self.run.view.miss(&self.record, error);
                 lock(&self.run.tally).missed += 1;
-            }
-        }
-        Err(io::Error::other("the file is left out"))
+            })
+            // rustic would repeat a read that was interrupted.
+            .map_err(|_| io::Error::other("the file is left out"))
     }
 }
 
 impl Reader {
-    /// Returns `None` if the file is deferred.
-    fn read_next(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+    fn read_next(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        const BLOB: u64 = BLOB_BYTES as u64;
+        let bytes = self.record.entry.bytes();
         let contents = match &mut self.contents {
             Some(contents) => contents,
-            None if self.record.entry.bytes() == 0 => return Ok(Some(0)),
+            None if bytes == 0 => return Ok(0),
             missing => missing.insert(self.run.view.open(&self.record)?),
         };
-        if self.offset == 0 && self.run.only.is_none() && is_like_empty_directory(contents)? {
-            return Ok(None);
+        if self.offset == 0 && is_like_empty_directory(contents)? {
+            (self.offset, self.is_like_empty_directory) = (bytes, true);
         }
-        let length = (contents.bytes() - self.offset).min(buffer.len() as u64) as usize;
-        if length == 0 {
-            return contents.verify().map(|()| Some(0));
+        // Only whole blobs are left out, so that the others begin where they would in a file without holes.
+        if self.offset >= self.data_end && bytes - self.offset >= BLOB {
+            let data = contents.next_data(self.offset)?.unwrap_or(bytes..bytes);
+            let blobs = (data.start - self.offset) / BLOB;
+            self.holes.extend((blobs > 0).then_some(((self.given / BLOB) as usize, blobs)));
+            (self.offset, self.data_end) = (self.offset + blobs * BLOB, data.end.next_multiple_of(BLOB));
         }
-        contents.read(&mut buffer[..length], self.offset)?;
-        self.advance(length as u64);
-        Ok(Some(length))
+        let end = if self.offset < self.data_end { self.data_end.min(bytes) } else { bytes };
+        if self.offset == end {
+            return contents.verify().map(|()| self.report_gaps()).map(|()| 0);
+        }
+        let length = (end - self.offset).min(buffer.len() as u64);
+        contents.read(&mut buffer[..length as usize], self.offset)?;
+        self.advance(length.min(self.record.data_bytes.saturating_sub(self.given)));
+        (self.offset, self.given) = (self.offset + length, self.given + length);
+        Ok(length as usize)
     }
 
-    fn advance(&mut self, bytes: u64) {
-        self.offset += bytes;
+    fn report_gaps(&mut self) {
+        let gaps = match std::mem::take(&mut self.holes) {
+            _ if self.is_like_empty_directory => Gaps::Content,
+            holes if holes.is_empty() => return,
+            holes => Gaps::Holes(holes),
+        };
+        let components = path_of(&self.record).iter().map(OsStr::to_owned).collect();
+        lock(&self.run.tally).incomplete.insert(components, gaps);
+    }
+
+    fn advance(&self, bytes: u64) {
         if self.record.content != Content::Same {
             self.run.link.advance(bytes);
         }
@@ -189,8 +202,12 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.advance(self.record.entry.bytes() - self.offset);
+        self.advance(self.record.data_bytes.saturating_sub(self.given));
     }
+}
+
+fn path_of(record: &Record) -> PathBuf {
+    PathBuf::from_iter([OsStr::new(TOP), OsStr::from_bytes(&record.entry.path)])
 }
 
 fn is_like_empty_directory(contents: &Contents) -> io::Result<bool> {

@@ -7,6 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::trees::{Application, Random, assert_same};
 use super::*;
+use crate::cache::Cached;
+use crate::orders::Snapshot;
+use crate::tree::Contents;
 
 #[test]
 fn random_trees_that_keep_changing_are_restored_as_they_were_during_the_pause() {
@@ -28,6 +31,8 @@ fn random_trees_that_keep_changing_are_restored_as_they_were_during_the_pause() 
 fn restic_checks_and_restores_a_backup() {
     let site = Site::new();
     Random(7).change(&site.files, 300);
+    site.write("like-a-directory", "{\"nodes\":[]}\n");
+    fs::File::create(site.files.join("sparse")).unwrap().write_all_at(b"x", 7 << 20).unwrap();
     site.back_up();
     let mut application = Application::start(&site.files, 7);
     order(&site.job(), REPEATING, &[&site.repository], |message| application.on(message)).unwrap();
@@ -182,6 +187,96 @@ fn holes_and_sockets_survive_a_capture_and_a_restore() {
     order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
     assert_same(&describe(&files), &describe(&site.files), 0);
     assert!(files.join("sparse").metadata().unwrap().blocks() <= 128);
+}
+
+/// The length of a file, and each byte that is not zero with its offset.
+fn islands(path: &Path) -> (u64, Vec<(u64, u8)>) {
+    let file = Arc::new(fs::File::open(path).unwrap());
+    let contents = Contents::of_copy(file.clone(), 0..file.metadata().unwrap().len());
+    let (mut found, mut offset) = (Vec::new(), 0);
+    while let Some(data) = contents.next_data(offset).unwrap() {
+        let mut bytes = vec![0; (data.end - data.start) as usize];
+        contents.read(&mut bytes, data.start).unwrap();
+        found.extend((data.start..).zip(bytes).filter(|(_, byte)| *byte != 0));
+        offset = data.end;
+    }
+    (contents.bytes(), found)
+}
+
+/// If the holes were read, this test would take hours.
+#[test]
+fn terabytes_of_holes_are_neither_read_nor_written() {
+    const MIB: u64 = 1 << 20;
+    let site = Site::new();
+    let files: [(&str, u64, &[u64]); 4] = [
+        ("a/b/huge", 1 << 40, &[MIB - 1, 3 * MIB, 131 * MIB + 5, 1 << 39]),
+        ("a/only-hole", 100 * MIB + 7, &[]),
+        ("ends-with-data", 5 * MIB + 1, &[5 * MIB]),
+        ("whole-blobs", 3 * MIB, &[MIB + 1]),
+    ];
+    for (path, length, offsets) in files {
+        site.write(path, "");
+        let file = fs::File::options().write(true).open(site.files.join(path)).unwrap();
+        file.set_len(length).unwrap();
+        offsets.iter().for_each(|offset| file.write_all_at(b"x", *offset).unwrap());
+    }
+    cool_down();
+    // The first backup reads the files, the second takes them from the first, and the third captures one.
+    for round in 0..3 {
+        let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
+            if *message == Message::Hold && round == 2 {
+                let file = fs::File::options().write(true).open(site.files.join("a/b/huge")).unwrap();
+                file.write_all_at(b"y", (1 << 40) - 1).unwrap();
+            }
+        });
+        let Snapshot { id, bytes, .. } = outcome.unwrap().snapshots.remove(0);
+        assert_eq!(bytes, files.iter().map(|(_, length, _)| length).sum::<u64>());
+        let restored = site.empty_directory();
+        let job = Job::Restore { files: restored.clone(), key: key(), snapshot: id };
+        order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
+        for (path, ..) in files {
+            assert_eq!(islands(&restored.join(path)), islands(&site.files.join(path)), "{path} {round}");
+        }
+    }
+    assert!(site.repository.bytes() < 1 << 20);
+    maintain(&site.repository, Task::Prune { forget: Vec::new(), grace: Duration::ZERO }).unwrap();
+    maintain(&site.repository, Task::Verify(Share::ALL)).unwrap();
+
+    for number in 0..65 {
+        fs::File::create(site.files.join(number.to_string())).unwrap().set_len(1 << 40).unwrap();
+    }
+    let error = order(&site.job(), TUNING, &[&site.repository], |_| {}).unwrap_err().to_string();
+    assert!(error.contains("more than 64 TiB of holes"), "{error}");
+}
+
+#[test]
+fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
+    let (site, calls) = (Site::new(), Arc::new(AtomicUsize::new(0)));
+    let (cache, counted) = (site.empty_directory(), calls.clone());
+    site.repository.on_call(move |_, _| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    });
+    let back_up = |round: usize| {
+        site.write(&format!("{round}/file"), round.to_string());
+        cool_down();
+        let cached = Arc::new(Cached::new(site.repository.clone(), cache.clone(), Box::new(|_| true)));
+        calls.store(0, Ordering::Relaxed);
+        let outcome = order_with(&site.job(), TUNING, &[cached.clone()], |_| {}).unwrap();
+        cached.trim();
+        (calls.load(Ordering::Relaxed), outcome.snapshots[0].id.clone())
+    };
+    let (counts, snapshots): (Vec<_>, Vec<_>) = (0..8).map(back_up).unzip();
+    assert!(counts[2..].iter().all(|count| *count == counts[1]), "{counts:?}");
+
+    // A crash may leave files without their content.
+    let cached = || Vec::from_iter(fs::read_dir(&cache).unwrap().map(|file| file.unwrap().path()));
+    cached().iter().for_each(|path| fs::write(path, "").unwrap());
+    assert_same(&site.restore(&back_up(8).1).unwrap(), &describe(&site.files), 0);
+    let before = cached().len();
+    maintain(&site.repository, Task::Prune { forget: snapshots, grace: Duration::ZERO }).unwrap();
+    assert_same(&site.restore(&back_up(9).1).unwrap(), &describe(&site.files), 0);
+    assert!(cached().len() < before - 8);
 }
 
 #[test]

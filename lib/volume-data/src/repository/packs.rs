@@ -1,0 +1,102 @@
+//! Adds blobs to a repository in packs of their own, for which rustic has no public function. The formats are in the section
+//! "Design" of restic's manual.
+
+use std::collections::BTreeSet;
+use std::io::Read;
+
+use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
+use aes256ctr_poly1305aes::aead::{Aead as _, Nonce};
+use bytes::Bytes;
+use rustic_core::Id;
+use rustic_core::repofile::{BlobType, MasterKey};
+use serde_json::{Value, json};
+
+use super::backend::Backend;
+use super::maintenance::{COMPRESSION, TREE_PACK_BYTES};
+use crate::failure::{Context as _, Result};
+use crate::requests::{Kind, Name, hash};
+
+/// Blobs that no snapshot may use before [`Packs::finish`].
+pub(super) struct Packs<'a> {
+    backend: &'a Backend,
+    cipher: Aes256CtrPoly1305Aes,
+    /// A pack has blobs of one type.
+    data: Pack,
+    trees: Pack,
+    /// The entries of the index for the packs that were sent.
+    sent: Vec<Value>,
+}
+
+#[derive(Default)]
+struct Pack {
+    content: Vec<u8>,
+    header: Vec<u8>,
+    /// The entries of the index for its blobs.
+    blobs: Vec<Value>,
+    ids: BTreeSet<Id>,
+}
+
+impl<'a> Packs<'a> {
+    pub fn new(backend: &'a Backend, key: &MasterKey) -> Self {
+        let key = [&key.encrypt[..], &key.mac.k, &key.mac.r].concat();
+        let cipher = Aes256CtrPoly1305Aes::new(key.as_slice().into());
+        Self { backend, cipher, data: Pack::default(), trees: Pack::default(), sent: Vec::new() }
+    }
+
+    /// Adds a blob whose content has this id and length. The repository may have it already; a prune then keeps one of the two.
+    pub fn add(&mut self, kind: BlobType, (id, length): (Id, usize), content: impl Read) -> Result<()> {
+        if !self.pack(kind).ids.insert(id) {
+            return Ok(());
+        }
+        let sealed = self.seal(&zstd::encode_all(content, COMPRESSION).cannot("compress a blob")?)?;
+        let pack = self.pack(kind);
+        // The types of compressed blobs.
+        pack.header.push(if kind == BlobType::Data { 2 } else { 3 });
+        pack.header.extend(number(sealed.len())?.into_iter().chain(number(length)?));
+        pack.header.extend(bytes_of(id));
+        pack.blobs.push(json!({
+            "id": id, "type": kind, "offset": pack.content.len(), "length": sealed.len(), "uncompressed_length": length,
+        }));
+        pack.content.extend(sealed);
+        if pack.content.len() >= TREE_PACK_BYTES as usize { self.send(kind) } else { Ok(()) }
+    }
+
+    /// Sends the last packs, and then their index.
+    pub fn finish(mut self) -> Result<()> {
+        self.send(BlobType::Data).and_then(|()| self.send(BlobType::Tree))?;
+        let index = self.seal(json!({ "packs": self.sent }).to_string().as_bytes())?;
+        self.backend.add(Name { kind: Kind::Index, id: hash(&index) }, index.into())
+    }
+
+    fn pack(&mut self, kind: BlobType) -> &mut Pack {
+        if kind == BlobType::Data { &mut self.data } else { &mut self.trees }
+    }
+
+    fn send(&mut self, kind: BlobType) -> Result<()> {
+        let Pack { mut content, header, blobs, .. } = std::mem::take(self.pack(kind));
+        if blobs.is_empty() {
+            return Ok(());
+        }
+        let header = self.seal(&header)?;
+        content.extend(header.iter().chain(&number(header.len())?));
+        let id = hash(&content);
+        self.sent.push(json!({ "id": id, "blobs": blobs, "time": jiff::Timestamp::now() }));
+        self.backend.add(Name { kind: Kind::Pack, id }, Bytes::from(content))
+    }
+
+    fn seal(&self, plain: &[u8]) -> Result<Vec<u8>> {
+        let mut nonce = Nonce::<Aes256CtrPoly1305Aes>::default();
+        aws_lc_rs::rand::fill(&mut nonce).cannot("choose a nonce")?;
+        Ok([&nonce[..], &self.cipher.encrypt(&nonce, plain).cannot("encrypt a blob")?].concat())
+    }
+}
+
+fn number(length: usize) -> Result<[u8; 4]> {
+    u32::try_from(length).map(u32::to_le_bytes).cannot("store a directory of more than 4 GiB")
+}
+
+/// rustic does not export them.
+fn bytes_of(id: Id) -> [u8; 32] {
+    let hex = id.to_hex();
+    std::array::from_fn(|at| u8::from_str_radix(&hex[2 * at..2 * at + 2], 16).expect("hexadecimal digits"))
+}
