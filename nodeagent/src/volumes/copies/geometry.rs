@@ -11,6 +11,7 @@ const XFS_FROM: u64 = 1024 * MIB;
 const XFS_MIN: u64 = 200 * MIB;
 /// Below this size, mkfs.ext4 creates no journal.
 const EXT4_IMAGE_MIN: u64 = 9 * MIB;
+const BLOCK_BYTES: u64 = 4096;
 /// No disk is larger. It keeps the sums below from overflowing.
 const BYTES_MAX: u64 = 1 << 60;
 
@@ -58,10 +59,10 @@ impl Format {
         let bytes = bytes.min(BYTES_MAX);
         let length = match self {
             Self::Ext4 => {
-                // The kernel keeps 2 % for itself, and mkfs drops a last group of blocks that has less than 5 MiB.
-                let (kept, dropped) = ((bytes / 48).min(16 * MIB), (bytes / 24).clamp(MIB, 5 * MIB));
+                // The kernel keeps 2 % for itself, and mkfs drops a last group of blocks that is smaller than its inodes.
+                let (kept, dropped) = ((bytes / 48).min(16 * MIB), (bytes / 24).clamp(MIB, 9 * MIB));
                 let blocks = bytes + journal_bytes(bytes) + kept;
-                (blocks + blocks / 28 + dropped).max(EXT4_IMAGE_MIN)
+                (blocks + blocks / 14 + dropped).max(EXT4_IMAGE_MIN)
             }
             // About 2 % remain for the files that a backup holds while they change.
             Self::Xfs => bytes + bytes / 32 + 104 * MIB,
@@ -75,7 +76,7 @@ impl Format {
     /// enlarged from a small one has files where a new one has its journal, the reserve of the kernel and its inodes.
     pub(super) fn headroom(self, bytes: u64) -> u64 {
         let inodes = match self {
-            Self::Ext4 => bytes / 28,
+            Self::Ext4 => bytes / 14,
             // Its room for backups takes the rest.
             Self::Xfs => bytes / 100,
         };
@@ -89,10 +90,11 @@ impl Format {
             Self::Ext4 => {
                 let lazy = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
                 let journal = journal_bytes(bytes) / MIB;
-                (
-                    "mkfs.ext4",
-                    format!("-q -F -m 0 -T default -b 4096 -I 256 -i 8192 -J size={journal} -E {lazy}"),
-                )
+                let (group, inodes) = groups(self.image_bytes(bytes) / BLOCK_BYTES);
+                // With meta_bg, the number of groups can grow without a limit.
+                let layout =
+                    format!("-b {BLOCK_BYTES} -I 256 -g {group} -N {inodes} -O meta_bg,^resize_inode");
+                ("mkfs.ext4", format!("-q -F -m 0 -T default {layout} -J size={journal} -E {lazy}"))
             }
             Self::Xfs => ("mkfs.xfs", "-q -K -s size=4096 -m reflink=1,rmapbt=0".to_owned()),
         }
@@ -110,6 +112,17 @@ impl Format {
 /// The sum of sizes of the volumes whose images fit into `bytes`, unless the volumes are small. A volume of 1 GiB takes 13 % more.
 pub(super) fn sizes_within(bytes: u64) -> u64 {
     bytes / 114 * 100
+}
+
+/// The blocks in a group of an ext4 with this many blocks, and the number of its inodes: one for each block.
+///
+/// ext4 gets further inodes only with further groups, and as many in each as in the first. The usual groups have 128 MiB, so a small
+/// volume would get none from an enlargement.
+fn groups(blocks: u64) -> (u64, u64) {
+    let group = (1 << (blocks / 8).ilog2()).clamp(1024, 8 * BLOCK_BYTES);
+    let has_last = blocks % group >= group / 16 + 64;
+    // Inodes have numbers of 32 bits.
+    (group, ((blocks / group + u64::from(has_last)) * group).min(u64::from(u32::MAX) - group))
 }
 
 fn journal_bytes(bytes: u64) -> u64 {
@@ -140,6 +153,13 @@ mod tests {
             let chosen = choose(wanted, mib * MIB, support);
             let name = chosen.map_or("error", |format| format.map_or("directory", Format::name));
             assert_eq!(name, expected, "{wanted:?} {mib}");
+        }
+    }
+
+    #[test]
+    fn ext4_has_an_inode_for_each_block_of_the_volume() {
+        for bytes in (0..20).map(|power| (3 * MIB) << power) {
+            assert!(groups(Format::Ext4.image_bytes(bytes) / BLOCK_BYTES).1 > bytes / BLOCK_BYTES, "{bytes}");
         }
     }
 
