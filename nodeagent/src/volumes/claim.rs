@@ -112,7 +112,8 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
     if let Some(group) = directories::annotation(&volume, GROUP).and_then(|group| group.parse::<u32>().ok()) {
         empty_dir::directory(&files.pod_dir.join(GROUPS).join(group.to_string()))?;
     }
-    if place.is_some() || spec["local"].is_object() || spec["csi"].is_object() || disk::source(spec).is_some()
+    if place.is_none()
+        && (spec["local"].is_object() || spec["csi"].is_object() || disk::source(spec).is_some())
     {
         labels::permit(&request)?;
     }
@@ -150,7 +151,9 @@ async fn of_copy(request: Request<'_>, place: &Place) -> Result<(), VolumeError>
             expansion::await_ending_pods(&request, &lock, &volume, |other| has_mounted(&request, other))
                 .await?;
         }
-        mount(&lock.open_for_pod(&volume, writer).await?, path)?;
+        let opened = lock.open_for_pod(&volume, writer).await?;
+        labels::of_built_in(&request, &opened).await?;
+        mount(&opened, path)?;
         if place.copy.is_some() {
             mounts::restrict(path, &strings_at(&volume, "spec.mountOptions"))?;
         }

@@ -1,12 +1,27 @@
 //! Which volumes the runtime relabels for a pod on a host with SELinux. The rules are upstream's. Relabelling changes
 //! every file, so it never applies to paths of the node, to NFS, or to a volume of which nothing is known.
+//!
+//! The runtime gives a volume the categories of one pod, which locks out all others. Built-in volumes are often shared, by the
+//! pods of a rollout or with a Job, so the agent gives them a label without categories instead.
 
+use std::ffi::OsStr;
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::Volume as Spec;
+use k8s_openapi::api::core::v1::{Pod, SELinuxOptions, Volume as Spec};
+use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+use rustix::io::Errno;
 use values::mountinfo;
 
 use super::{Request, VolumeError};
+use crate::model::spec;
+use crate::tree::{self, Visitor, WalkEntry};
+
+const ATTRIBUTE: &str = "security.selinux";
+/// What every container may read and write. The kernel returns it with the zero byte.
+const SHARED: &[u8] = b"system_u:object_r:container_file_t:s0\0";
 
 /// The volumes that the agent fills itself.
 fn is_of_the_agent(volume: &Spec) -> bool {
@@ -31,6 +46,61 @@ pub(super) fn permit(request: &Request<'_>) -> Result<(), VolumeError> {
     }
     let file = marker(request.context.pod_dir, request.volume);
     std::fs::create_dir_all(&file).map_err(VolumeError::io("create", &file))
+}
+
+/// Labels the files of a built-in volume for a pod. One that names a level gets the volume for the pods of that level.
+pub(super) async fn of_built_in(request: &Request<'_>, files: &Path) -> Result<(), VolumeError> {
+    if !request.context.shared.options.has_selinux || names_level(request.pod) {
+        return permit(request);
+    }
+    let own = files.to_owned();
+    let shared =
+        tokio::task::spawn_blocking(
+            move || if crate::selinux::knows_containers() { share(&own) } else { Ok(()) },
+        );
+    shared
+        .await
+        .map_err(io::Error::from)
+        .flatten()
+        .map_err(VolumeError::io("set the SELinux context of", files))
+}
+
+fn names_level(pod: &Pod) -> bool {
+    let of_pod = spec::spec(pod).security_context.as_ref().map(|context| &context.se_linux_options);
+    let own = spec::containers(pod)
+        .filter_map(|(_, container)| Some(&container.security_context.as_ref()?.se_linux_options));
+    own.chain(of_pod)
+        .flatten()
+        .any(|SELinuxOptions { level, .. }| level.as_ref().is_some_and(|level| !level.is_empty()))
+}
+
+/// The top directory is changed last, so its label stands for all files.
+fn share(files: &Path) -> io::Result<()> {
+    struct Sharing;
+    impl Visitor for Sharing {
+        fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
+            // The name of the top directory is absolute, and replaces the parent.
+            let parent = PathBuf::from(format!("/proc/self/fd/{}", found.parent.as_raw_fd()));
+            match lsetxattr(
+                parent.join(OsStr::from_bytes(found.name.to_bytes())),
+                ATTRIBUTE,
+                SHARED,
+                XattrFlags::empty(),
+            ) {
+                Ok(()) | Err(Errno::NOENT) => Ok(()),
+                Err(error) => Err(error.into()),
+            }
+        }
+    }
+    let mut label = [0; 256];
+    match lgetxattr(files, ATTRIBUTE, &mut label) {
+        Ok(length) if label[..length] == *SHARED => Ok(()),
+        _ => tree::walk(files, &mut Sharing).or_else(|error| match Errno::from_io_error(&error) {
+            // A file system with one fixed label.
+            Some(Errno::NOTSUP) => Ok(()),
+            _ => Err(error),
+        }),
+    }
 }
 
 fn marker(pod_dir: &Path, volume: &Spec) -> PathBuf {
@@ -59,6 +129,32 @@ mod tests {
         assert_eq!(permitted(), [true, true, false, false, false, false]);
         std::fs::create_dir_all(marker(pod_dir.path(), &volume(kinds[5]))).expect("a directory");
         assert_eq!(permitted(), [true, true, false, false, false, true]);
+    }
+
+    #[test]
+    fn a_built_in_volume_gets_a_shared_label_and_no_link_is_followed() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let [volume, file, outside] =
+            ["volume", "volume/a/file", "outside"].map(|name| folder.path().join(name));
+        std::fs::create_dir_all(volume.join("a")).expect("created");
+        [&file, &outside].into_iter().for_each(|path| std::fs::write(path, "").expect("written"));
+        std::os::unix::fs::symlink(&outside, volume.join("link")).expect("linked");
+        if lsetxattr(
+            &volume,
+            ATTRIBUTE,
+            b"system_u:object_r:container_file_t:s0:c1,c2\0",
+            XattrFlags::empty(),
+        )
+        .is_err()
+        {
+            return skipped::report!("only root can set SELinux contexts");
+        }
+        share(&volume).expect("labelled");
+        let is_shared = |path: &Path| {
+            let mut label = [0; 256];
+            lgetxattr(path, ATTRIBUTE, &mut label).is_ok_and(|length| label[..length] == *SHARED)
+        };
+        assert_eq!([&volume, &file, &outside].map(|path| is_shared(path)), [true, true, false]);
     }
 
     #[test]
