@@ -10,6 +10,7 @@ mod audit;
 mod certificates;
 mod conventions;
 mod dev;
+mod disks;
 mod for_tests;
 mod health;
 mod host_shutdown;
@@ -258,7 +259,8 @@ impl Server {
         }
         let mut shutdown = None;
         if let Some(node) = config.node {
-            let (clients, serving) = node::Clients::of_server(&api, &material, &node, renewal.dir())?;
+            let (mut clients, serving) = node::Clients::of_server(&api, &material, &node, renewal.dir())?;
+            clients.volume_disk = config.data_dir.as_deref().map(disks::of_volumes);
             renewal.add_node(serving);
             shutdown = Some(node::spawn(&mut tasks, clients, (node, &cluster, &metrics), &stop, sender)?);
         }

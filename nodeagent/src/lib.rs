@@ -62,11 +62,14 @@ pub use images::{
     HOSTS_DIR, ImageFiles, ImageName, ImageSources, ManifestSource, PROVIDERS_DIR, PullLogin, RegistryTls,
 };
 pub use metrics::Metrics;
-pub use options::{Capacity, HostCheck, MAX_PODS, NetworkGate, Options, PodRules, Reserved, ServerTls};
+pub use options::{
+    Capacity, HostCheck, MAX_PODS, NetworkGate, Options, PodRules, Reserved, ServerTls, VolumeDisk,
+};
 pub use proto::cri::AuthConfig as RegistryLogin;
 pub use settings::{Kubelet, SettingsError};
 pub use uninstall::{UninstallError, uninstall};
 pub use volumes::copies::obstacle_to_sized_volumes;
+pub use volumes::copies::room::reserve_on;
 
 use std::sync::Arc;
 use std::time::Duration;

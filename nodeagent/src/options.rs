@@ -47,6 +47,8 @@ pub struct Options {
     pub network_gate: Option<NetworkGate>,
     /// A check that must pass before the node is Ready.
     pub host_check: Option<HostCheck>,
+    /// A check that must pass before the directory of the built-in volumes is read or changed.
+    pub volume_disk: Option<VolumeDisk>,
     /// Whether a cloud-controller-manager initializes the Node object and keeps its addresses.
     pub has_cloud_provider: bool,
     /// The CRI socket, as a path or a `unix://` URL.
@@ -125,6 +127,16 @@ impl std::fmt::Debug for HostCheck {
     }
 }
 
+/// A blocking function that fails, with a text for users, while the disk with the built-in volumes is missing.
+#[derive(Clone)]
+pub struct VolumeDisk(pub Arc<dyn Fn() -> Result<(), String> + Send + Sync>);
+
+impl std::fmt::Debug for VolumeDisk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("VolumeDisk")
+    }
+}
+
 /// The API server's rules for pods, which the agent applies to static pods.
 ///
 /// The program that embeds the agent passes them in, so that the agent does not depend on the rules of all kinds.
@@ -190,6 +202,7 @@ impl Options {
             pod_mtu: None,
             network_gate: None,
             host_check: None,
+            volume_disk: None,
             has_cloud_provider: false,
             runtime_endpoint: "unix:///run/containerd/containerd.sock".into(),
             cgroup_root: "/kubepods".into(),

@@ -12,7 +12,9 @@ use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
 use kontiki_cluster::config::files::Settings;
 use kontiki_cluster::node::AGENT_PORT;
 use kontiki_cluster::worker::{JoinTarget, TunnelMode};
+use kontiki_host::data_disk::DataDisk;
 use kontiki_host::own_runtime;
+use kontiki_host::role::Role;
 use netproxy::ProxyMode;
 
 use super::node::{NodeFlags, node_name};
@@ -78,6 +80,9 @@ impl Agent {
             Some(url) => Some(JoinTarget::new(url, &self.token.read("agent-token")?)?),
             None => None,
         };
+        if self.kubelet.kubeconfig.is_none() {
+            DataDisk::new(&self.data_dir, Role::Agent, None).wait();
+        }
         let address = Host::read().node_address(self.node_ip)?;
         // Checked before the cluster knows this node. The node agent listens on it later.
         drop(listen(address, AGENT_PORT, None)?);

@@ -15,6 +15,8 @@ use kontiki_cluster::config::own_url;
 use kontiki_cluster::kubeconfig::{COMMAND, Overrides, Remote};
 use kontiki_cluster::peers::{Members, server_of};
 use kontiki_cluster::tokens::Tokens;
+use kontiki_host::data_disk::DataDisk;
+use kontiki_host::role::Role;
 use kontiki_local::ExistingCluster;
 use kube::config::Kubeconfig;
 use rustls::pki_types::CertificateDer;
@@ -151,6 +153,21 @@ impl Connection {
     /// Whether the command acts with the files in the data directory on this host.
     pub(super) fn is_on_server(&self) -> Result<bool, Failure> {
         Ok(self.location()?.remote.is_none())
+    }
+
+    /// Why the service on this host waits for its data directory, if the command is for its cluster.
+    pub(super) fn missing_disk(&self) -> Option<Failure> {
+        if self.api.is_given() || self.local_name().is_some() || self.server.is_some() {
+            return None;
+        }
+        let (settings, role) =
+            (own_url::settings().unwrap_or_default(), Role::installed().unwrap_or_default());
+        let value = |name: &str| settings.node.get(name)?.values.first().map(PathBuf::from);
+        let data_dir =
+            value("data-dir").filter(|_| self.find_cluster).unwrap_or_else(|| self.data_dir.clone());
+        DataDisk::new(&data_dir, role, value("kubeconfig").filter(|_| role == Role::Server).as_deref())
+            .check()
+            .err()
     }
 
     /// Refuses to guess between the server on this host and another cluster that kubectl and `undelete` would use. A command

@@ -135,9 +135,10 @@ impl Recover {
         create_server_dir(&dir, |dir| {
             keys.install(dir)?;
             let created = witness.data.frozen().create_cluster(dir, FOUNDER);
-            created
-                .map(drop)
-                .map_err(|error| data_dir::explained(dir, "cannot write the data of the new cluster", &error))
+            created.map(drop).map_err(|error| {
+                data_dir::explained(dir, "cannot write the data of the new cluster", &error)
+            })?;
+            command::disk_identity::consent(&self.data_dir)
         })?;
         answer(&format!(
             "{} has the only member of a new cluster\n\

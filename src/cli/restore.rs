@@ -221,7 +221,9 @@ impl Restore {
                 .fix(fix));
         }
         let source = Source::read(from, self.at, Some(keys))?;
-        if self.copy { self.as_copy(&source, &dir) } else { self.as_original(&source, &dir) }
+        let output = if self.copy { self.as_copy(&source, &dir) } else { self.as_original(&source, &dir) }?;
+        dir.parent().filter(|_| !self.dry_run).map_or(Ok(()), command::disk_identity::consent)?;
+        Ok(output)
     }
 
     fn as_original(&self, source: &Source, dir: &Path) -> CommandOutput {

@@ -12,7 +12,9 @@ use kontiki_cluster::config::address::{self, Addresses, ListenScope};
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
 use kontiki_cluster::config::files::Settings;
 use kontiki_cluster::peers::{Join, PeersConfig};
+use kontiki_host::data_disk::DataDisk;
 use kontiki_host::own_runtime;
+use kontiki_host::role::Role;
 use netproxy::{ProxyMode, Vip};
 
 use super::access::AccessFlags;
@@ -108,6 +110,7 @@ impl Server {
                 .why("it creates mounts, cgroups and network rules")
                 .fix("run it with sudo, or without a worker node: --no-agent; for tests: kontiki dev"));
         }
+        DataDisk::new(&self.data_dir, Role::Server, Some(&self.kubeconfig)).wait();
         let listener = listen(self.bind, self.port, Some("--port"))?;
         let peer_listener = listen(self.bind, self.peer_port, Some("--peer-port"))?;
         let host = address::Host::read();

@@ -48,7 +48,8 @@ impl Status {
                 return Ok(status);
             }
             self.connection.api()?.status().await
-        })?;
+        })
+        .map_err(|failure| self.connection.missing_disk().unwrap_or(failure))?;
         complete(&mut json);
         for finding in json.get_mut("findings").and_then(Value::as_array_mut).into_iter().flatten() {
             finding["fix"] = json!(self.advice(finding)?);

@@ -10,6 +10,8 @@ use command::process::run;
 use kontiki_cluster::config::address::{Addresses, Host, ListenScope};
 use kontiki_cluster::peers::Enrolment;
 use kontiki_cluster::witness::{self, WitnessConfig};
+use kontiki_host::data_disk::DataDisk;
+use kontiki_host::role::Role;
 
 use super::node::node_name;
 use super::server::{bound_port, listen, with_fix};
@@ -60,6 +62,7 @@ impl Witness {
                     "run the witness on another host; if this one is no server any more: kontiki uninstall",
                 ));
         }
+        DataDisk::new(&self.data_dir, Role::Witness, None).wait();
         let enrolment = match &self.join {
             Some(url) if !witness::is_enrolled(&dir) => Some(Enrolment::new(url, &self.token()?)?),
             _ => None,

@@ -62,6 +62,7 @@ impl Agent {
             tls: serving.borrow().clone(),
             renewed: Some(renewed),
             moved_server: Some(moved_server),
+            volume_disk: Some(super::disks::of_volumes(&config.data_dir)),
             agent_dir: Some(config.data_dir),
         };
         let tunnel = (node.profile.addressing.tunnel, SocketAddr::new(node.address, AGENT_PORT));

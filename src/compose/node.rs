@@ -146,6 +146,8 @@ pub(super) struct Clients {
     pub(super) moved_server: Option<watch::Sender<Option<SocketAddr>>>,
     /// The directory with the certificates of an agent that has joined.
     pub(super) agent_dir: Option<PathBuf>,
+    /// `None` without a data directory.
+    pub(super) volume_disk: Option<nodeagent::VolumeDisk>,
 }
 
 impl Clients {
@@ -175,6 +177,7 @@ impl Clients {
             renewed: Some(renewed),
             moved_server: None,
             agent_dir: None,
+            volume_disk: None,
         };
         Ok((clients, NodeServing { node: node.name.clone(), names, used }))
     }
@@ -194,6 +197,7 @@ pub(super) fn spawn(
 ) -> Result<HostShutdown, Failure> {
     check_mode(node.proxy_mode)?;
     let mut options = agent_options(&node, cluster);
+    options.volume_disk.clone_from(&clients.volume_disk);
     let resolvers = super::kubelet::apply(&mut options)?;
     let addresses = network::addresses(node.address, node.ipv6, cluster)?;
     options.node_ip_secondary = addresses.get(1).copied();

@@ -91,7 +91,7 @@ impl Prepared {
         let explainer = config.scheduler.get_or_insert_default().explainer.clone();
         api_config.scheduling = Some(Arc::new(move |namespace, name| explainer.explain(namespace, name)));
         api_config.advertised = advertising.addresses();
-        let (backups, (ask_keys, requests)) = (Backups::new(store.clone()), mpsc::channel(1));
+        let (backups, (ask_keys, requests)) = (super::disks::backups(&config, &store), mpsc::channel(1));
         let (peering, mut server_token) = (CancellationToken::new(), None);
         peers.as_ref().map_or(Ok(()), Peers::keep)?;
         let member = peers.as_ref().map(Peers::member);

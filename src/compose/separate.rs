@@ -131,6 +131,7 @@ pub async fn agent(
         renewed: None,
         moved_server: None,
         agent_dir: None,
+        volume_disk: None,
     };
     let mut agent = Agent::separate(clients, node, &cluster)?;
     agent.log_node();

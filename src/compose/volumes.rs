@@ -23,12 +23,12 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &Cancell
     }
     let client = runtime::Client::new(client::local(api, super::administrator(), "kontiki-volumes", None));
     let context = Context::new(
-        (keys.store.clone(), keys.keyring.clone()),
+        (keys.store.clone(), keys.keyring.clone(), &keys.dir),
         (api.clone(), client),
         Arc::new(peers.liveness(SILENCE_MAX)),
         stop.clone(),
     );
-    let backing_up = backups::run(context.clone(), prepared.backups.clone(), keys.dir.clone());
+    let backing_up = backups::run(context.clone(), prepared.backups.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(backing_up).map(drop));
     let dir = keys.dir.clone();
     let explainer =

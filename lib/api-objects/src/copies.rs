@@ -18,6 +18,11 @@ pub const SETTING: (&str, &str) = ("sized-volumes", "false");
 pub const SPACE: &str = "kontiki.local/volume-space";
 /// Annotation of a Node: the volumes that are directories and hold more than their size, as `NAME=BYTES` separated by commas.
 pub const OVERSIZED: &str = "kontiki.local/oversized-volumes";
+/// Annotation of a Node: the images in which writes fail or are about to, as `NAME=bytes:SIZE` or `NAME=inodes:SIZE` separated
+/// by commas.
+pub const FULL: &str = "kontiki.local/full-volumes";
+/// Annotation of a Node: why the disk with its volumes is missing. Its other annotations about volumes then stay as they were.
+pub const MISSING_DISK: &str = "kontiki.local/missing-volume-disk";
 /// Annotation of a Node: the complete copies that it keeps although their volume names another copy or node, or is gone, as
 /// results of [`Place::directory`] separated by commas.
 pub const STRAY: &str = "kontiki.local/stray-copies";

@@ -23,6 +23,9 @@ pub const NEVER: &str = "never";
 /// The shortest interval.
 pub const INTERVAL_MIN: Duration = Duration::from_mins(1);
 
+/// The time between two writes of [`Status::running`]. A shorter backup writes none.
+pub const PROGRESS_EVERY: Duration = Duration::from_secs(10);
+
 /// The backups of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -33,6 +36,20 @@ pub struct Status {
     /// Why the attempts since then have failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// A backup that takes long. Its server may have died, so readers use [`Status::progress`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running: Option<Running>,
+}
+
+/// How far a backup has come, with all volumes that it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Running {
+    /// When this was written.
+    pub updated: Timestamp,
+    /// The bytes that are done.
+    pub bytes: u64,
+    /// All bytes; 0 while they are unknown.
+    pub total: u64,
 }
 
 /// A complete backup.
@@ -60,6 +77,11 @@ impl Status {
     /// The status in a volume; empty if it has none.
     pub fn of(volume: &Value) -> Self {
         annotation(volume, STATUS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// The backup that runs at this time.
+    pub fn progress(&self, now: Timestamp) -> Option<Running> {
+        self.running.filter(|running| now.duration_since(running.updated).unsigned_abs() < 3 * PROGRESS_EVERY)
     }
 }
 

@@ -95,6 +95,11 @@ impl Failure {
         self.why.as_ref().map_or_else(|| self.what.clone(), |why| format!("{}: {why}", self.what))
     }
 
+    /// What the user can do, if that is known.
+    pub fn advice(&self) -> Option<&str> {
+        self.fix.as_deref()
+    }
+
     /// The process's exit code.
     pub fn code(&self) -> u8 {
         self.code as u8

@@ -2,6 +2,7 @@
 //!
 //! It contains nothing about clusters, and defines no flags.
 
+pub mod disk_identity;
 pub mod failure;
 pub mod machine;
 pub mod output;

@@ -35,6 +35,8 @@ const ORDERS_MAX: usize = 256;
 /// Workers for backups, for restores and for sending. Each may take 300 MB. Every kind has its own turns, so that none starves
 /// another.
 const WORKERS_MAX: usize = 2;
+/// Backups of volumes that hold at most this much have one further turn, so that they need not wait for two large ones.
+const SMALL_BYTES_MAX: u64 = 1 << 30;
 /// Workers that receive, and need little memory. They never wait for a turn: the sender has one, for which others wait.
 const RECEIVERS_MAX: usize = 64;
 /// Pause between two looks for the pods of a copy. It adds to the downtime of a move.
@@ -47,6 +49,7 @@ pub struct Orders {
     stop: CancellationToken,
     all: Semaphore,
     backups: Semaphore,
+    small_backups: Semaphore,
     restores: Semaphore,
     senders: Semaphore,
     receivers: Semaphore,
@@ -57,7 +60,17 @@ impl Orders {
     pub fn new(shared: Arc<Shared>, pods: Pods, stop: CancellationToken) -> Self {
         let [all, backups, restores, senders, receivers] =
             [ORDERS_MAX, WORKERS_MAX, WORKERS_MAX, WORKERS_MAX, RECEIVERS_MAX].map(Semaphore::new);
-        Orders { shared, pods, stop, all, backups, restores, senders, receivers }
+        Orders {
+            shared,
+            pods,
+            stop,
+            all,
+            backups,
+            small_backups: Semaphore::new(1),
+            restores,
+            senders,
+            receivers,
+        }
     }
 
     /// Executes the order of a stream, which must be that of a server.
@@ -93,7 +106,7 @@ impl Orders {
         let subject = Subject { shared: Arc::clone(&self.shared), pods: self.pods.clone(), places };
         match order {
             Order::Backup(sources) => {
-                let (_turn, _guards) = (turn(&self.backups).await, self.exclude(&subject).await);
+                let (_turn, _guards) = (self.turn_to_back_up(&subject).await, self.exclude(&subject).await);
                 self.back_up(link, sources, pause.insert(Pause::new(subject).await?)).await
             }
             Order::Restore { target, key, snapshot } => {
@@ -147,6 +160,16 @@ impl Orders {
                 self.unneeded(&subject, &place).await?.discard().await?;
                 Ok(Outcome::default())
             }
+        }
+    }
+
+    async fn turn_to_back_up(&self, subject: &Subject) -> SemaphorePermit<'_> {
+        let used: Option<u64> =
+            subject.places.iter().map(|place| copies::used_bytes(&self.shared, place)).sum();
+        tokio::select! {
+            biased;
+            turn = turn(&self.backups) => turn,
+            turn = turn(&self.small_backups), if used.is_some_and(|used| used <= SMALL_BYTES_MAX) => turn,
         }
     }
 

@@ -37,9 +37,10 @@ use self::leases::Lease;
 use self::room::{Gauge, Room};
 use self::root::VolumeRoot;
 use super::error::CopyError;
-use super::{VolumeError, ownership};
+use super::{VolumeError, freezing, ownership};
 use crate::locks::KeyedGuard;
 use crate::shared::Shared;
+use crate::usage::disk::file_system;
 
 /// The name of the lock that is held from a look at the free space to the allocation that follows from it.
 const ALLOCATION: &str = "copies";
@@ -312,8 +313,12 @@ impl CopyLock<'_> {
         if !directory.place.is_valid() {
             return Err(CopyError::InvalidName { copy: directory.place.directory() }.into());
         }
-        let ended =
-            self.guard.run_to_end(async { tokio::task::spawn_blocking(move || work(&directory)).await });
+        let disk = self.shared.options.volume_disk.clone();
+        let work = move || {
+            disk.map_or(Ok(()), |disk| disk.0()).map_err(CopyError::NoDisk)?;
+            work(&directory)
+        };
+        let ended = self.guard.run_to_end(async { tokio::task::spawn_blocking(work).await });
         ended.await.map_err(VolumeError::io("change", &self.directory.path()))?
     }
 }
@@ -369,8 +374,11 @@ pub async fn sweep(shared: &Shared) -> io::Result<()> {
     }
     let is_left = |file: &String| file.strip_prefix(HOST_SCRATCH).is_some_and(|id| !leases::exists(id));
     let left: Vec<String> = files.into_iter().filter(is_left).collect();
-    deleted::on_disk(move |root| left.iter().try_for_each(|file| root.remove(file)).and(root.finish()))
-        .await?;
+    deleted::on_disk(move |root| {
+        freezing::arrange();
+        left.iter().try_for_each(|file| root.remove(file)).and(root.finish())
+    })
+    .await?;
     result.map_err(io::Error::other)
 }
 
@@ -389,6 +397,22 @@ pub fn list() -> io::Result<Vec<Listed>> {
 /// Whether a copy has an image, and therefore a file system of its own.
 pub fn has_image(place: &Place) -> bool {
     directory(Path::new(""), place.clone()).extent().is_some()
+}
+
+/// Why the disk with the volumes is missing, if it is.
+pub async fn missing_disk(shared: &Shared) -> Option<String> {
+    let disk = shared.options.volume_disk.clone()?;
+    tokio::task::spawn_blocking(move || disk.0()).await.ok()?.err()
+}
+
+/// The space that the files of a copy take at most, if that is known without reading them. Blocks briefly.
+pub fn used_bytes(shared: &Shared, place: &Place) -> Option<u64> {
+    let copy = directory(Path::new(""), place.clone());
+    match copy.extent() {
+        Some(_) if copy.is_mounted() => file_system(&copy.files()).map(|disk| disk.used),
+        Some((_, allocated)) => Some(allocated),
+        None => Some(shared.options.metrics.sizes().volumes()?.get(place)?.used.bytes),
+    }
 }
 
 /// Why the new volumes of this host are directories without a size limit, if they are.

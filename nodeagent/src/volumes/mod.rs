@@ -19,6 +19,7 @@ mod empty_dir;
 mod error;
 mod expansion;
 mod flex;
+mod freezing;
 mod holders;
 mod host_path;
 pub mod image;

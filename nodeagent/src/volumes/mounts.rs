@@ -60,7 +60,9 @@ fn in_memory(kind: &str, path: &Path, data: String) -> Result<(), VolumeError> {
 /// Mounts the file or directory that `source` refers to on `target`.
 pub fn bind_fd(source: &std::os::fd::OwnedFd, target: &Path) -> Result<(), VolumeError> {
     let source = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(source));
-    mount_bind(&*source, target).map_err(VolumeError::io("bind mount on", target))
+    mount_bind(&*source, target).map_err(VolumeError::io("bind mount on", target))?;
+    super::freezing::arrange();
+    Ok(())
 }
 
 /// Applies `options` to a bind mount, and keeps the restrictions that it has. A failure removes the mount.

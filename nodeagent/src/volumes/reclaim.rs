@@ -73,6 +73,10 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
             },
         }
         let Some(node) = &node else { continue };
+        // A report that fails is repeated with the next look.
+        if !report::has_disk(&shared, node).await.unwrap_or(false) {
+            continue;
+        }
         let result = reclaimer.sync_node(node).await.and(reclaimer.expire().await);
         reclaimer.expand(node).await;
         let result = result.and(copies::sweep(&shared).await).and(reporter.sync(&shared, node).await);

@@ -12,8 +12,10 @@ use raft_store::backup::{Frame, Frozen};
 use raft_store::{Revision, View};
 use serde::{Deserialize, Serialize};
 
+use crate::destination::{Writing, check_room};
 use crate::files;
 use crate::moment::Moment;
+use crate::tree::file_system;
 
 /// The description of a backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -189,6 +191,11 @@ impl Backup {
         let name = format!("{}-{server}", time.strftime("%Y%m%d-%H%M%S-%3f"));
         let path = dir.join(&name).with_extension("json");
         let snapshot = path.with_extension("snapshot");
+        // The snapshot is compressed, so this is an upper bound.
+        let has_room = |disk| check_room(&disk, view.bytes() as u64, Writing::Objects);
+        file_system(dir)
+            .and_then(|disk| disk.map_or(Ok(()), has_room))
+            .map_err(|error| failed(dir, &error))?;
         Ok(Self {
             bytes: files::write(&snapshot, &|file| seen.state.write(file))
                 .map_err(|error| failed(&snapshot, &error))?,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `folder`, `files`, `bucket`, `parts` | read and write the files of backups, in a directory or an object store |
 //! | `tree` | the same for the folders with the data of volumes |
+//! | `destination` | notices a directory whose disk is missing, and keeps backups from filling a disk |
 //! | `images` | the blobs of pushed images in a destination |
 //! | `moment`, `history` | parse `--at`, and find the backup that contains this state |
 //! | `schedule`, `writer`, `pruning` | write the scheduled backups of a server with their archives, and remove old ones |
@@ -15,6 +16,7 @@
 mod batches;
 pub mod boot;
 mod bucket;
+pub mod destination;
 mod download;
 mod earlier;
 pub mod files;

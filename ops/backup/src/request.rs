@@ -190,6 +190,7 @@ impl Request {
             Self::Report => Ok(json!(Report::of(backups, data))),
             Self::Create(dir) => {
                 crate::schedule::refuse_in_copy(&current(store)?)?;
+                backups.known.check(&dir)?;
                 let seen = LoadedState { state: store.frozen(), time: Timestamp::now() };
                 let existing = folder::existing(&dir, &folder::cluster_of(seen.state.view()))?;
                 let lineage = writer::lineage(store, &existing)?;
@@ -202,7 +203,10 @@ impl Request {
                 }
                 Ok(json!(backup))
             }
-            Self::Images(dir, name) => Ok(json!(save_images(backups, dir, name, &read_keyring()?)?)),
+            Self::Images(dir, name) => {
+                backups.known.check(&dir)?;
+                Ok(json!(save_images(backups, dir, name, &read_keyring()?)?))
+            }
             Self::Restore { from, at, selection, dry_run } => {
                 let default = directory(&store.view(), data);
                 // The history must have the revision that an earlier command has just printed.

@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::destination::KnownDirectory;
 use crate::files::is_url;
 use crate::folder::LoadedState;
 use crate::pruning::Retention;
@@ -82,6 +83,8 @@ pub struct SavedImages {
 pub struct Backups {
     /// The store whose state is saved.
     pub store: Store,
+    /// Everything that reads or writes the directory of the schedule asks it first.
+    pub known: KnownDirectory,
     last_step: Arc<Mutex<Step>>,
     images_failure: Arc<Mutex<Option<Failure>>>,
     verification: Arc<Mutex<Option<Verification>>>,
@@ -163,9 +166,9 @@ impl Verification {
 
 impl Backups {
     /// Writes nothing until [`Self::run`] is polled.
-    pub fn new(store: Store) -> Self {
+    pub fn new(store: Store, known: KnownDirectory) -> Self {
         let (images_failure, verification, image_saver) = Default::default();
-        Self { store, last_step: Arc::default(), images_failure, verification, image_saver }
+        Self { store, known, last_step: Arc::default(), images_failure, verification, image_saver }
     }
 
     /// What the schedule has last done or failed to do.
@@ -207,6 +210,9 @@ impl Backups {
                     self.step(schedule, &mut writer, confirmed, is_last).await
                 }
                 other => {
+                    if !is_scheduled && writer.is_some() {
+                        self.known.forget();
+                    }
                     (writer, confirmation) = (None, Confirmation::default());
                     let archived_until = self.last_step().archived_until.filter(|_| other.is_err());
                     (Step { archived_until, failure: other.err(), ..Step::default() }, FRAME_EVERY * 4)
@@ -238,7 +244,8 @@ impl Backups {
     ) -> (Step, Duration) {
         let ((asked, confirmed), before) = (confirmed.unzip(), self.last_step().archived_until);
         let kept = writer.take().filter(|writer| writer.directory == directory);
-        let mut working = kept.unwrap_or_else(|| Writer::new(self.store.clone(), directory.clone()));
+        let mut working =
+            kept.unwrap_or_else(|| Writer::new(self.store.clone(), directory.clone(), self.known.clone()));
         let stepping = tokio::task::spawn_blocking(move || {
             let archived = working.step(Retention { every, keep }, confirmed, is_last);
             (working, archived)

@@ -14,13 +14,11 @@ use raft_store::Seams;
 use rustix::fs::StatFs;
 
 use crate::bucket::Bucket;
+use crate::destination::{Writing, check_room};
 use crate::files::is_url;
 
 /// The folder of a directory for files that are being written. It keeps what a killed process has left.
 pub const UNFINISHED: &str = "unfinished";
-/// Backups of volumes and images leave a twentieth of a file system free, and at most this. The store and the backups of its objects may be
-/// on the same disk, and the removal of old backups needs room too.
-const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
 /// The folder. It need not exist. Paths in it are relative, and `""` is the folder itself.
 #[derive(Clone, Debug)]
@@ -129,11 +127,8 @@ impl Tree {
 
     /// As [`Self::put`], but fails rather than fill the disk of a directory.
     pub fn put_leaving_room(&self, path: &str, content: &[u8]) -> io::Result<()> {
-        if let Some(found) = file_system(&self.0)? {
-            let unit = u64::try_from(found.f_bsize).unwrap_or(0);
-            let (free, total) = (found.f_bavail.saturating_mul(unit), found.f_blocks.saturating_mul(unit));
-            check_room(content.len() as u64, free, total)?;
-        }
+        file_system(&self.0)?
+            .map_or(Ok(()), |disk| check_room(&disk, content.len() as u64, Writing::Data))?;
         self.put(path, content)
     }
 
@@ -177,19 +172,6 @@ pub fn file_system(path: &Path) -> io::Result<Option<StatFs>> {
     Ok(Some(rustix::fs::statfs(path.ancestors().find(|folder| folder.exists()).unwrap_or(&path))?))
 }
 
-/// Some file systems report no size.
-fn check_room(bytes: u64, free: u64, total: u64) -> io::Result<()> {
-    let reserve = RESERVE_BYTES_MAX.min(total / 20);
-    if total == 0 || free >= reserve + bytes {
-        return Ok(());
-    }
-    let text = format!(
-        "the destination is full: backups of volumes and images leave {} MiB of its disk free",
-        reserve.div_ceil(1 << 20)
-    );
-    Err(io::Error::new(ErrorKind::StorageFull, text))
-}
-
 /// What a directory has, without what is removed meanwhile. Links are not followed.
 fn entries(dir: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
     let mut found = Vec::new();
@@ -213,23 +195,6 @@ fn or_default<T: Default>(result: io::Result<T>) -> io::Result<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn backups_leave_a_part_of_the_disk_free() {
-        for (mebibytes, free, total, fits) in [
-            (8, 13, 100, true),
-            (8, 12, 100, false),
-            (8, 2056, 1 << 20, true),
-            (8, 2055, 1 << 20, false),
-            (8, 0, 0, true),
-        ] {
-            assert_eq!(
-                check_room(mebibytes << 20, free << 20, total << 20).is_ok(),
-                fits,
-                "{free} of {total}"
-            );
-        }
-    }
 
     #[test]
     fn files_are_written_listed_read_and_removed_beside_the_backups_of_objects() {

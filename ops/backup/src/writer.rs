@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use raft_store::backup::Frozen;
 use raft_store::{HashForm, Revision, StateHash, Store};
 
+use crate::destination::KnownDirectory;
 use crate::files::{Archive, is_url};
 use crate::folder::{self, ArchivePosition, Backup, Lineage, LoadedState, failed};
 use crate::history::{self, History, Member};
@@ -32,6 +33,7 @@ type StateId = (Revision, StateHash);
 pub(crate) struct Writer {
     store: Store,
     pub(crate) directory: PathBuf,
+    known: KnownDirectory,
     open: Option<OpenArchive>,
     next: Option<PendingBackup>,
     /// Why and when the last new backup has failed.
@@ -59,8 +61,8 @@ struct PendingBackup {
 }
 
 impl Writer {
-    pub(crate) fn new(store: Store, directory: PathBuf) -> Self {
-        Self { store, directory, open: None, next: None, failed: None, stopped: None }
+    pub(crate) fn new(store: Store, directory: PathBuf, known: KnownDirectory) -> Self {
+        Self { store, directory, known, open: None, next: None, failed: None, stopped: None }
     }
 
     /// Why no new backup or no frame is written. The archive may continue without new backups.
@@ -83,7 +85,8 @@ impl Writer {
     ) -> Result<bool, Failure> {
         let may_begin =
             self.next.is_none() && self.failed.as_ref().is_none_or(|(_, at)| at.elapsed() >= RETRY);
-        let confirmed = confirmed.filter(|_| may_begin);
+        let mut confirmed = confirmed.filter(|_| may_begin);
+        confirmed.take_if(|_| self.open.is_none() && !self.claim());
         if self.open.is_none() && confirmed.is_some() {
             self.open = self.resumed();
             self.failed.take_if(|_| self.open.is_some());
@@ -94,7 +97,9 @@ impl Writer {
             open.form != present.state.form()
                 || present.time.duration_since(open.backup.time).abs() >= retention.every
         };
-        if let Some(confirmed) = confirmed.filter(|_| self.open.as_ref().is_none_or(is_due)) {
+        if let Some(confirmed) = confirmed.filter(|_| self.open.as_ref().is_none_or(is_due))
+            && self.claim()
+        {
             self.next =
                 Some(PendingBackup::begin(self.store.clone(), self.directory.clone(), retention, confirmed)?);
         }
@@ -116,6 +121,12 @@ impl Writer {
             Err(failure) => self.stopped = Some(failure.clone()),
         }
         archived
+    }
+
+    /// Whether files may be created in the directory. An archive needs no such check, because it fails without its file.
+    fn claim(&mut self) -> bool {
+        let claimed = self.known.claim(&self.directory);
+        claimed.map_err(|failure| self.failed = Some((failure, Instant::now()))).is_ok()
     }
 
     fn append(&mut self, present: &LoadedState) -> Result<bool, Failure> {
@@ -310,14 +321,17 @@ mod tests {
         let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
         let dir = std::env::temp_dir().join(format!("kontiki-writer-forms-{}", std::process::id()));
         let first = write(&store).await;
-        assert!(step(&mut Writer::new(store.clone(), dir.clone()), true, true).unwrap());
+        assert!(
+            step(&mut Writer::new(store.clone(), dir.clone(), KnownDirectory::default()), true, true)
+                .unwrap()
+        );
         write(&store).await;
         assert_eq!(store.frozen().form(), HashForm::Sha256);
         store.raise_feature_level().await.unwrap();
         write(&store).await;
 
         // Also a writer that starts after the change continues the archive.
-        let mut writer = Writer::new(store.clone(), dir.clone());
+        let mut writer = Writer::new(store.clone(), dir.clone(), KnownDirectory::default());
         writer.open = writer.resumed();
         assert!(step(&mut writer, false, true).unwrap());
         let last = write(&store).await;
@@ -337,7 +351,7 @@ mod tests {
         let store = Store::open(Options::in_memory(), Seams::system()).await.unwrap();
         let dir = std::env::temp_dir().join(format!("kontiki-writer-{}", std::process::id()));
         let end = |backup: &Backup| backup.load(Moment::Latest).unwrap().state.view().revision().0;
-        let mut writer = Writer::new(store.clone(), dir.clone());
+        let mut writer = Writer::new(store.clone(), dir.clone(), KnownDirectory::default());
         assert!(!step(&mut writer, false, true).unwrap() && !dir.exists());
         assert!(step(&mut writer, true, true).unwrap());
         let revision = write(&store).await;

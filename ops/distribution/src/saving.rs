@@ -10,6 +10,7 @@ use std::time::Duration;
 use api_objects::images::{Blob, Record};
 use command::failure::{Code, Failure, Step as _};
 use jiff::Timestamp;
+use kontiki_backup::destination::KnownDirectory;
 use kontiki_backup::files::is_url;
 use kontiki_backup::folder;
 use kontiki_backup::images::{self, ImageBackups, ImageKey, StoredBlobs};
@@ -48,7 +49,7 @@ pub(crate) async fn follow(cluster: &Cluster, reports: &Backups) {
     let (mut known, mut saver) = (Known::default(), None);
     loop {
         let seen = known.refresh(&cluster.state());
-        let result = step(cluster, &known, &mut saver).await;
+        let result = step(cluster, (&known, &reports.known), &mut saver).await;
         let pause = match &result {
             Ok(true) => {
                 saver.as_ref().map(|saver| saver.next_sweep.saturating_duration_since(Instant::now()))
@@ -97,7 +98,7 @@ pub(crate) async fn save_manual(
 /// Returns whether all images are saved.
 async fn step<'a>(
     cluster: &'a Cluster,
-    known: &Known,
+    (known, destination): (&Known, &KnownDirectory),
     saver: &mut Option<Saver<'a>>,
 ) -> Result<bool, Failure> {
     let state = cluster.state();
@@ -114,6 +115,9 @@ async fn step<'a>(
         *saver = None;
         return Ok(true);
     };
+    let (destination, directory) = (destination.clone(), schedule.directory.clone());
+    // The disk that comes back may lack what was saved.
+    blocking(move || destination.check(&directory)).await.inspect_err(|_| *saver = None)?;
     let working = match saver.take().filter(|saver| saver.schedule == schedule) {
         Some(own) => own,
         None => Saver::new(cluster, schedule, key).await?,

@@ -4,6 +4,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+pub(crate) const SETTINGS: &str = "/etc/kontiki";
 pub(crate) const CONFIG: &str = "/etc/kontiki/config.yaml";
 pub(crate) const TOKEN: &str = "/etc/kontiki/token";
 pub(crate) const UNIT: &str = "/etc/systemd/system/kontiki.service";

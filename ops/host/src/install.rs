@@ -20,6 +20,7 @@ use kontiki_cluster::peers::Members;
 use kontiki_cluster::{witness, worker};
 
 use crate::check::IntendedUse;
+use crate::data_disk::{self, DROP_IN};
 use crate::files::{BINARY, CONFIG, TOKEN, UNIT, replace};
 use crate::finding::Outcome;
 use crate::own_runtime::{self, RuntimeChoice};
@@ -87,6 +88,10 @@ impl Installation {
         }
         let text = choice.adapt(&role.unit()).replace(BINARY, &program.to_string_lossy());
         files.push(File { path: UNIT.into(), mode: mode_of(UNIT), text });
+        let data = PathBuf::from(value("data-dir").unwrap_or_else(|| "/var/lib/kontiki".to_owned()));
+        // The service starts in the root directory.
+        let text = data_disk::drop_in(&Path::new("/").join(data).join(role.to_string()));
+        files.push(File { path: DROP_IN.into(), mode: mode_of(DROP_IN), text });
         Ok(Self { files, binary })
     }
 

@@ -5,6 +5,7 @@
 //! | `role`, `files` | what an installation runs, and its files |
 //! | `containerd`, `own_runtime` | the configuration of a containerd that Kontiki starts, and its service on an installed host |
 //! | `check`, `connectivity`, `finding` | check a host, and the network of a cluster |
+//! | `data_disk` | waits at each start for the disk with the data directory |
 //! | `packages` | the commands that install what a host lacks |
 //! | `install` | installs Kontiki as a service of systemd, and removes it |
 //! | `upgrade` | plans an upgrade, reads a release, and runs the steps on the hosts |
@@ -13,6 +14,7 @@ pub mod check;
 mod cni_plugins;
 pub mod connectivity;
 pub mod containerd;
+pub mod data_disk;
 pub mod files;
 pub mod finding;
 pub mod install;

@@ -174,7 +174,7 @@ impl Import {
             let _ = std::fs::remove_dir_all(&unfinished);
         })?;
         std::fs::rename(&unfinished, parent.join("server")).and_then(|()| lock.sync_all()).map_err(failed)?;
-        Ok(revision)
+        command::disk_identity::consent(parent).map(|()| revision)
     }
 
     fn fill(self, dir: &Path, failed: &dyn Fn(io::Error) -> Failure) -> Result<u64, Failure> {

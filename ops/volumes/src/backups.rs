@@ -3,12 +3,14 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `repository`, `password`, `tags` | the files of the repositories, the Secret that opens them, and what a snapshot says about itself |
-//! | `orders`, `status` | back up or restore once, and record the result in the volume |
+//! | `cache` | the files of a bucket that each backup reads |
+//! | `orders`, `progress`, `status` | back up or restore once, and record the progress and the result in the volume |
 //! | `coverage`, `plan`, `queue`, `schedule` | decide which volumes are backed up, when and by which server, and do so |
 //! | `retention`, `cleanup` | decide which backups have expired, and remove them |
 //! | `verification`, `completeness`, `routine` | check a repository, check that a backup lacks nothing, and do both regularly |
 //! | `metrics` | reports the last backups |
 
+mod cache;
 mod cleanup;
 mod completeness;
 mod coverage;
@@ -16,6 +18,7 @@ mod metrics;
 mod orders;
 mod password;
 mod plan;
+mod progress;
 mod queue;
 mod repository;
 mod retention;
@@ -24,8 +27,6 @@ mod schedule;
 mod status;
 mod tags;
 mod verification;
-
-use std::path::PathBuf;
 
 use futures::future::BoxFuture;
 use kontiki_backup::schedule::Backups;
@@ -42,13 +43,14 @@ pub use repository::{Destination, Repository, destination, is_shared};
 pub use tags::{described, kind_tag, tag};
 pub use verification::Checked;
 
-/// Follows the schedule, removes expired backups and verifies the others, for as long as it is polled. `server_dir` has the store.
-pub fn run(context: Context, of_objects: Backups, server_dir: PathBuf) -> BoxFuture<'static, ()> {
+/// Follows the schedule, removes expired backups and verifies the others, for as long as it is polled.
+pub fn run(context: Context, of_objects: Backups) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         tokio::join!(
             retrying("volume-backups", || schedule::run(&context)),
             retrying("volume-retention", || cleanup::run(&context)),
-            retrying("backup-verification", || routine::run(&context, &of_objects, &server_dir))
+            retrying("backup-verification", || routine::run(&context, &of_objects)),
+            retrying("backup-cache", || cache::sweep(&context))
         );
     })
 }

@@ -1,13 +1,15 @@
 //! What the tasks of this crate know about the server that runs them, and about the other servers.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use access::seal::Keyring;
 use apiserver::ApiServer;
 use apiserver::signing::SERVERS;
-use command::failure::{Code, Failure};
+use command::failure::{Code, Failure, Step as _};
 use json_tree::Value;
+use kontiki_backup::destination::KnownDirectory;
 use raft_store::{Feature, MemberId, Store, View};
 use runtime::events::Style;
 use runtime::{Client, Recorder, Regarding, Severity};
@@ -35,6 +37,8 @@ pub struct Context {
     pub client: Client,
     /// One backup or cleanup at a time writes to the repository of a volume.
     pub(crate) turns: Turns,
+    /// The directory with the store.
+    pub(crate) server_dir: Arc<Path>,
     keyring: Arc<Keyring>,
     /// The password of the original's backups, while the first server of a copy restores the volumes.
     original_password: Arc<Mutex<Option<String>>>,
@@ -60,13 +64,14 @@ pub struct Server {
 impl Context {
     /// `keyring` decrypts the objects in the store. Events are written until `stop`.
     pub fn new(
-        (store, keyring): (Store, Arc<Keyring>),
+        (store, keyring, server_dir): (Store, Arc<Keyring>, &Path),
         (api, client): (ApiServer, Client),
         is_live: Liveness,
         stop: CancellationToken,
     ) -> Self {
         let (turns, original_password, recorder) = (Turns::default(), Arc::default(), Arc::default());
-        Self { store, api, client, turns, keyring, original_password, is_live, recorder, stop }
+        let server_dir = server_dir.into();
+        Self { store, api, client, turns, server_dir, keyring, original_password, is_live, recorder, stop }
     }
 
     pub(crate) fn original_password(&self) -> Option<String> {
@@ -95,6 +100,14 @@ impl Context {
                 .fix("see `kontiki status`")
         })?;
         Ok(State::new(view, Some(self.keyring.clone())))
+    }
+
+    /// Fails while the disk with the backups of the schedule is missing, which would look as if there were none.
+    pub(crate) async fn check_destination(&self, destination: &Path) -> Result<(), Failure> {
+        let (known, destination) = (KnownDirectory::new(Some(&self.server_dir)), destination.to_owned());
+        tokio::task::spawn_blocking(move || known.check(&destination))
+            .await
+            .step("cannot check the destination")?
     }
 
     /// Whether all servers understand copies of volumes.

@@ -132,7 +132,7 @@ impl<'a> Row<'a> {
     }
 
     fn cells(&self, now: Timestamp) -> [String; 7] {
-        let backup = self.backup.as_ref().map(|Status { last, failure }| {
+        let backup = self.backup.as_ref().map(|Status { last, failure, .. }| {
             let last =
                 last.as_ref().map(|last| format!("{} ago, paused {} ms", age(last.time, now), last.pause_ms));
             format!(
@@ -149,6 +149,12 @@ impl<'a> Row<'a> {
                 .map(|percent| format!(" {} %", percent.min(100)));
             format!("{kind} {id}: {phase}{}", percent.unwrap_or_default())
         });
+        let scheduled = self.backup.as_ref().and_then(|status| status.progress(now)).map(|running| {
+            match running.bytes.saturating_mul(100).checked_div(running.total) {
+                Some(percent) => format!("scheduled backup: {} %", percent.min(100)),
+                None => "scheduled backup".to_owned(),
+            }
+        });
         [
             Some(self.namespace.to_owned()),
             Some(self.claim.to_owned()),
@@ -156,7 +162,7 @@ impl<'a> Row<'a> {
             self.used_bytes.map(|bytes| size(&bytes.into())),
             self.node.map(str::to_owned),
             backup,
-            operation,
+            operation.or(scheduled),
         ]
         .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
     }
@@ -285,6 +291,13 @@ mod tests {
             "shop|data|1.0 GiB|2.0 KiB|n|5m ago, paused 7 ms, failing|move a1: copying 25 %"
         );
         assert_eq!(row.notes(), ["shop/data: the backup has failed: no room"]);
+        for (updated, cell) in
+            [("1970-01-01T00:09:55Z", "scheduled backup: 50 %"), ("1970-01-01T00:09:00Z", "-")]
+        {
+            let status = json!({"running": {"updated": updated, "bytes": 1, "total": 2}}).to_string();
+            volume["metadata"]["annotations"][volume_backups::STATUS] = status.into();
+            assert_eq!(cells(&Row::of(&claim, Some(&volume))), format!("shop|data|1.0 GiB|-|n|none|{cell}"));
+        }
     }
 
     #[test]

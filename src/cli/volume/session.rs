@@ -13,7 +13,7 @@ use json_tree::{Value, json};
 use kontiki_volumes::operations::claims_of_each;
 use kontiki_volumes::operations::objects::{Listed, NODES, Objects as _, PODS};
 use kontiki_volumes::operations::record::{
-    CANCEL, Kind, LABEL, NAMESPACE, OF_CLUSTER, Operation, Phase, Record,
+    CANCEL, FOLLOWED, Kind, LABEL, NAMESPACE, OF_CLUSTER, Operation, Phase, Record,
 };
 use raft_store::Seams;
 use runtime::client::ResponseFuture;
@@ -25,6 +25,8 @@ use crate::cli::member::Connection;
 
 const CONFIG_MAPS: Resource = Resource::namespaced("", "v1", "configmaps", "ConfigMap");
 const POLL_EVERY: Duration = Duration::from_millis(500);
+/// The time between two signs of life of a command that waits for its backups.
+const SIGN_EVERY: Duration = Duration::from_secs(5);
 /// The time for one request.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 /// How long requests are repeated before the first record exists, and afterwards.
@@ -112,7 +114,10 @@ impl<'a> Session<'a> {
             if record.request.destination().is_some_and(|destination| destination.to_str().is_none()) {
                 return Err(Failure::new(Code::Usage, "the name of the directory is not UTF-8"));
             }
-            let object = record.config_map(&id);
+            let mut object = record.config_map(&id);
+            if record.kind() == Kind::Backup {
+                object["data"][FOLLOWED] = "0".into();
+            }
             let creating = || -> ResponseFuture<'_, ()> {
                 Box::pin(async {
                     match self.client.create(&CONFIG_MAPS, (NAMESPACE, "", ""), &object).await {
@@ -156,7 +161,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Shows the progress until all have ended. A signal ends only the command.
+    /// Shows the progress until all have ended. A signal ends only the command, and the backups that it has asked for.
     pub(super) async fn follow(&self, operations: &[Operation]) -> Result<Ended, Failure> {
         let Some(first) = operations.first() else { return Ok(Ended::of(Vec::new())) };
         let id = if operations.len() == 1 {
@@ -167,17 +172,32 @@ impl<'a> Session<'a> {
         // A failed step shows its first text again, so that names no state.
         let (mut step, mut latest) = (self.progress.step(&format!("operation {id}")), operations.to_vec());
         let following = async {
+            let mut signed = Instant::now();
             while !latest.iter().all(|one| one.record.phase.is_finished()) {
                 sleep(POLL_EVERY).await;
                 self.refresh(&mut latest).await.map_err(|failure| failure.fix(self.advice(id)))?;
                 step.update(&state(&latest));
+                if signed.elapsed() >= SIGN_EVERY {
+                    signed = Instant::now();
+                    let running = latest.iter().filter(|one| one.record.phase == Phase::Copying);
+                    self.tell_own_backups(running, json!({FOLLOWED: jiff::Timestamp::now()})).await;
+                }
             }
             Ok(())
         };
         let interrupted = Failure::new(Code::Interrupted, "the operation keeps running").fix(self.advice(id));
         let result = tokio::select! {
-            result = following => result,
-            _ = signals()? => Err(interrupted),
+            result = following => Some(result),
+            _ = signals()? => None,
+        };
+        let result = match result {
+            Some(result) => result,
+            None if self.is_own_backup(first) => {
+                let open = latest.iter().filter(|one| !one.record.phase.is_finished());
+                self.tell_own_backups(open, json!({CANCEL: "true"})).await;
+                Err(Failure::new(Code::Interrupted, "the backup of the volumes is cancelled"))
+            }
+            None => Err(interrupted),
         };
         match result.is_ok() && latest.iter().all(|one| one.record.phase != Phase::Failed) {
             true => step.done(&state(&latest)),
@@ -197,6 +217,22 @@ impl<'a> Session<'a> {
             );
         }
         Ok(Ended::of(latest))
+    }
+
+    fn is_own_backup(&self, operation: &Operation) -> bool {
+        operation.record.kind() == Kind::Backup && operation.id.starts_with(&self.id)
+    }
+
+    /// A server cancels a backup that hears nothing, so a request that fails needs no report.
+    async fn tell_own_backups(&self, operations: impl Iterator<Item = &Operation>, data: Value) {
+        let patch = json!({ "data": data });
+        for operation in operations.filter(|one| self.is_own_backup(one)) {
+            let name = format!("{OPERATION}{}", operation.id);
+            let patching = self.client.patch(&CONFIG_MAPS, (NAMESPACE, &name, ""), PatchKind::Merge, &patch);
+            if timeout(SIGN_EVERY, patching).await.is_err() {
+                return;
+            }
+        }
     }
 
     async fn refresh(&self, operations: &mut [Operation]) -> Result<(), Failure> {

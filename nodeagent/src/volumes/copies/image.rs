@@ -18,13 +18,12 @@ use values::mountinfo;
 use super::devices;
 use super::geometry::{Format, MIB, Support};
 use crate::volumes::error::CopyError;
+pub(super) use crate::volumes::freezing::MOUNT;
 use crate::volumes::program::ProgramError;
-use crate::volumes::{VolumeError, disk, mounts};
+use crate::volumes::{VolumeError, disk, freezing, mounts};
 
 /// The name of the image in the directory of a copy.
 pub(super) const IMAGE: &str = "image";
-/// The name of its mount point.
-pub(super) const MOUNT: &str = "mount";
 /// The types of file systems that cannot allocate space in advance: ZFS, FUSE, 9p, NFS and SMB.
 const WITHOUT_ALLOCATION: [u32; 5] = [0x2fc1_2fc1, 0x6573_5546, 0x0102_1997, 0x6969, 0xfe53_4d42];
 
@@ -219,6 +218,7 @@ impl Image {
 
     /// Unmounts the image, unless a process has one of its files open. Returns whether it is unmounted.
     pub(super) fn unmount(&self) -> Result<bool, VolumeError> {
+        let _held = freezing::release(self.directory());
         if is_mounted(self.directory()) {
             match rustix::mount::unmount(&self.point, UnmountFlags::NOFOLLOW) {
                 Err(Errno::BUSY) => return Ok(false),
@@ -233,6 +233,7 @@ impl Image {
     /// Unmounts the image in any case. Open files stay usable.
     pub(super) fn detach(&self) -> Result<(), VolumeError> {
         if !self.unmount()? {
+            let _held = freezing::release(self.directory());
             mounts::detach(&self.point).map_err(VolumeError::io("unmount", &self.point))?;
             let _ = fs::remove_dir(&self.point);
         }

@@ -46,12 +46,7 @@ impl<'a> Gauge<'a> {
 
     pub fn read(&self) -> Room {
         let FileSystem { available, capacity, .. } = disk_of(ROOT).unwrap_or_default();
-        let applies =
-            |signal: Signal| signal == Signal::NodeSpace || (signal == Signal::ImageSpace && self.has_images);
-        let thresholds = self.settings.eviction_hard.iter().chain(&self.settings.eviction_soft);
-        let threshold =
-            thresholds.filter(|(signal, _)| applies(**signal)).map(|(_, amount)| amount.of(capacity)).max();
-        Room { available, threshold: threshold.unwrap_or(0), capacity }
+        Room { available, threshold: threshold(self.settings, capacity, self.has_images), capacity }
     }
 }
 
@@ -85,9 +80,29 @@ pub fn is_shared(shared: &Shared) -> bool {
     device(root) == device(pods) || device(root) == root.parent().and_then(device)
 }
 
+/// The threshold for eviction on a disk of this capacity, and the free space that other writers must leave on it. `None` if
+/// neither pods, volumes nor images are there. As in [`Gauge::new`], the capacity identifies a disk.
+pub fn reserve_on(capacity: u64, settings: &Kubelet, pods_dir: &Path) -> Option<(u64, u64)> {
+    // Runtimes keep their images below the last one.
+    let mut disks = [pods_dir, Path::new(ROOT), Path::new("/var/lib")].into_iter().filter_map(disk_of);
+    let room = Room { available: 0, threshold: threshold(settings, capacity, true), capacity };
+    disks.any(|disk| disk.capacity == capacity).then(|| (room.threshold, room.kept()))
+}
+
+fn threshold(settings: &Kubelet, capacity: u64, has_images: bool) -> u64 {
+    let applies =
+        |signal: Signal| signal == Signal::NodeSpace || (signal == Signal::ImageSpace && has_images);
+    let thresholds = settings.eviction_hard.iter().chain(&settings.eviction_soft);
+    thresholds
+        .filter(|(signal, _)| applies(**signal))
+        .map(|(_, amount)| amount.of(capacity))
+        .max()
+        .unwrap_or(0)
+}
+
 /// The file system that has the directory, or will have it.
-fn disk_of(directory: &str) -> Option<FileSystem> {
-    Path::new(directory).ancestors().find_map(file_system)
+fn disk_of(directory: impl AsRef<Path>) -> Option<FileSystem> {
+    directory.as_ref().ancestors().find_map(file_system)
 }
 
 #[cfg(test)]

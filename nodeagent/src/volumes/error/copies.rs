@@ -13,6 +13,8 @@ pub enum CopyError {
     InvalidName { copy: String },
     #[error("its data is no longer on this node; put the directory {path} back, or {advice}")]
     Missing { path: PathBuf, advice: String },
+    #[error("{0}")]
+    NoDisk(String),
     #[error("the fsType {name:?} is not supported; use ext4, xfs or directory")]
     UnknownFileSystem { name: String },
     #[error(

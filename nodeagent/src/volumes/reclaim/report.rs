@@ -6,13 +6,13 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use api_objects::copies::{OVERSIZED, Place, SETTING, SPACE, STRAY, Space};
+use api_objects::copies::{FULL, MISSING_DISK, OVERSIZED, Place, SETTING, SPACE, STRAY, Space};
 use api_objects::directories::ROOT;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
 
 use crate::shared::Shared;
-use crate::usage::disk::file_system;
+use crate::usage::disk::{FileSystem, file_system};
 use crate::volumes::copies::deleted::{self, DeletedVolume};
 use crate::volumes::copies::room::Gauge;
 use crate::volumes::copies::{self, Listed};
@@ -51,6 +51,21 @@ async fn is_advisory(shared: &Shared) -> Option<bool> {
     Some(value.is_none_or(|value| value.trim() != "true"))
 }
 
+/// Returns whether the disk with the volumes is there. Without it, the node offers no room to new claims.
+pub(super) async fn has_disk(shared: &Shared, node: &Node) -> io::Result<bool> {
+    let missing = copies::missing_disk(shared).await;
+    if missing.as_ref() != node.metadata.annotations.as_ref().and_then(|all| all.get(MISSING_DISK)) {
+        let mut annotations = json!({ MISSING_DISK: missing });
+        if let Some(reason) = &missing {
+            tracing::warn!(reason, "waiting for a disk");
+            annotations[SPACE] =
+                json!(Space { bytes: 0, has_images: true, is_advisory: false }).to_string().into();
+        }
+        deleted::patch_node(shared, json!({ "annotations": annotations })).await?;
+    }
+    Ok(missing.is_none())
+}
+
 impl Reporter {
     pub(super) async fn sync(&mut self, shared: &Shared, node: &Node) -> io::Result<()> {
         let annotation = |key: &str| node.metadata.annotations.as_ref()?.get(key).map(String::as_str);
@@ -70,7 +85,8 @@ impl Reporter {
         let uses = all.iter().filter_map(use_of_image).chain(of_directories);
         let oversized = oversized(annotation(OVERSIZED).unwrap_or(""), uses);
         let strays = self.strays(shared, &all, annotation(STRAY).unwrap_or("")).await;
-        for (key, items) in [(OVERSIZED, oversized), (STRAY, strays)] {
+        let full = all.iter().filter_map(|copy| full(annotation(FULL).unwrap_or(""), copy)).collect();
+        for (key, items) in [(OVERSIZED, oversized), (STRAY, strays), (FULL, full)] {
             let value = Vec::from_iter(items.into_iter().take(LISTED_MAX)).join(",");
             if value != annotation(key).unwrap_or("") {
                 changes.insert(key, json!(Some(value).filter(|value| !value.is_empty())));
@@ -138,6 +154,25 @@ fn use_of_image(copy: &Listed) -> Option<(&Place, u64, u64)> {
     copy.is_complete.then_some((&copy.place, u64::try_from(used).ok()?, size))
 }
 
+/// The item of [`FULL`] for a copy. An image that is not mounted stays as it was, until it is enlarged.
+fn full(reported: &str, copy: &Listed) -> Option<String> {
+    let (name, size) = (copy.place.volume.as_str(), copy.image.filter(|_| copy.is_complete)?.size);
+    let before = reported.split(',').find(|item| item.split_once('=').is_some_and(|(own, _)| own == name));
+    match file_system(&Path::new(ROOT).join(copy.place.files())) {
+        Some(disk) => shortage(disk, before.is_some()).map(|what| format!("{name}={what}:{size}")),
+        None => before.filter(|item| item.ends_with(&format!(":{size}"))).map(str::to_owned),
+    }
+}
+
+/// Databases grow their files in large steps, and so fail before the last byte is used. The shortage ends with half as much again.
+fn shortage(disk: FileSystem, was_short: bool) -> Option<&'static str> {
+    let is_short = |free: u64, limit: u64| free < if was_short { limit + limit / 2 } else { limit };
+    if is_short(disk.available, ((disk.used + disk.available) / 20).min(1 << 30)) {
+        return Some("bytes");
+    }
+    is_short(disk.inodes_free, disk.inodes / 20).then_some("inodes")
+}
+
 /// The items of [`OVERSIZED`] for copies with their use and size. A volume is listed from 90 % of its size, and until it is
 /// below 85 %. Its number changes when it passes the size, doubles or halves.
 fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Place, u64, u64)>) -> BTreeSet<String> {
@@ -175,6 +210,27 @@ mod tests {
         ] {
             reported = oversized(&reported, [(&place, used, 1000)].into_iter()).into_iter().collect();
             assert_eq!(reported, expected, "{used}");
+        }
+    }
+
+    #[test]
+    fn an_image_is_full_shortly_before_its_last_byte_or_inode() {
+        // The used and the free MiB, and the free inodes of 1,000.
+        for (used, free, inodes_free, was_short, expected) in [
+            (94, 6, 900, false, None),
+            (96, 4, 900, false, Some("bytes")),
+            (94, 6, 900, true, Some("bytes")),
+            (98_000, 2000, 900, false, None),
+            (10, 90, 49, false, Some("inodes")),
+        ] {
+            let disk = FileSystem {
+                capacity: 0,
+                used: used << 20,
+                available: free << 20,
+                inodes: 1000,
+                inodes_free,
+            };
+            assert_eq!(shortage(disk, was_short), expected, "{used} {free}");
         }
     }
 

@@ -131,8 +131,14 @@ impl Listed {
         let Report { schedule, failure, unlisted, lost, .. } = &self.report;
         if let Some(failure) = failure {
             let what = format!("backups fail on {server}: {}", failure.summary());
-            let fix =
-                format!("correct that on {}, or choose another place: kontiki backup schedule DIR", server.0);
+            let fix = match failure.advice().filter(|advice| advice.contains(command::disk_identity::CONSENT))
+            {
+                Some(advice) => format!("on {}: {advice}", server.0),
+                None => format!(
+                    "correct that on {}, or choose another place: kontiki backup schedule DIR",
+                    server.0
+                ),
+            };
             return vec![server.finding(Name::BackupFailing, what, fix)];
         }
         let Some(schedule) = schedule else { return Vec::new() };

@@ -12,11 +12,11 @@ use kontiki_cluster::witness;
 
 use super::need_root;
 use crate::check::{MODULES_FILE, SYSCTL_FILE};
-use crate::files::{BINARY, UNIT, UPGRADE_DIR};
+use crate::data_disk::{DROP_IN, DataDisk};
+use crate::files::{BINARY, SETTINGS, UNIT, UPGRADE_DIR};
 use crate::own_runtime;
 use crate::role::Role;
 
-const SETTINGS: &str = "/etc/kontiki";
 /// The data directory of servers and agents without a setting. Nodes keep the data of volumes here in any case.
 const DATA: &str = "/var/lib/kontiki";
 /// What servers, agents and witnesses create in a data directory. A setting may name a directory with other files.
@@ -49,6 +49,9 @@ pub fn uninstall(
         // Fails for a service that is not loaded, which is no obstacle.
         let _ = shell::run("systemctl disable --now kontiki");
         std::fs::remove_file(UNIT).step(&format!("cannot remove {UNIT}"))?;
+        remove(Path::new(DROP_IN)).step(&format!("cannot remove {DROP_IN}"))?;
+        // It stays if the user has files in it.
+        let _ = Path::new(DROP_IN).parent().map(std::fs::remove_dir);
         let _ = shell::run("systemctl daemon-reload");
         running.done("service kontiki removed");
     }
@@ -61,6 +64,12 @@ pub fn uninstall(
     } else {
         data.extend(value("kubeconfig").map(PathBuf::from));
         data.push(SETTINGS.into());
+        let kubeconfig = value("kubeconfig").map(PathBuf::from);
+        for (folder, role) in
+            folders.iter().flat_map(|one| [Role::Server, Role::Agent, Role::Witness].map(|role| (one, role)))
+        {
+            DataDisk::new(folder, role, kubeconfig.as_deref().filter(|_| role == Role::Server)).forget();
+        }
     }
     // Written by `kontiki check --fix`. The kernel keeps the values until its next start.
     data.extend([SYSCTL_FILE, MODULES_FILE].map(PathBuf::from));

@@ -1,6 +1,7 @@
 //! Lets a node back up a group of volumes or restore one, and answers its requests to their repositories.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use api_objects::ids::{SnapshotId, VolumeName};
 use api_objects::volume_backups::{Completed, Status};
@@ -11,13 +12,16 @@ use kontiki_backup::folder::{self, Backup};
 use kontiki_backup::schedule::{is_copy, refuse_in_copy};
 use restore_plan::BackupKind;
 use runtime::Severity;
+use volume_data::cache::Cached;
 use volume_data::orders::{BackupSource, Order, Outcome, Progress, Snapshot, Target};
 use volume_data::server::{self, Rights};
+use volume_data::storage::Storage;
 
 use super::password::Password;
+use super::progress::deletion;
 use super::repository::{self, Destination, Repository};
 use super::tags::tags;
-use super::{coverage, plan, status};
+use super::{cache, coverage, plan, status};
 use crate::context::Context;
 use crate::inventory::{self, Node, State, Volume};
 use crate::nodes;
@@ -93,6 +97,7 @@ fn back_up_exactly<'a>(
         let Some(first) = group.first() else { return Ok(Outcome::default()) };
         let _turn = context.turns.take(group.iter().map(|volume| volume.name.clone()).collect()).await;
         let node = node_of(&context.current().await?, first, group)?;
+        context.check_destination(destination).await?;
         let folder = Destination::new(destination);
         let repositories: Vec<Repository> =
             group.iter().map(|volume| folder.repository(&volume.name)).collect::<Result<_, _>>()?;
@@ -111,7 +116,10 @@ fn back_up_exactly<'a>(
             .concat(),
         };
         let order = Order::Backup(group.iter().map(source).collect());
-        let mut outcome = serve(context, (&node, order), (&repositories, Rights::Append), progress).await?;
+        let mut outcome = tokio::select! {
+            outcome = append(context, (&node, order), &repositories, progress) => outcome?,
+            failure = deletion(context, group) => return Err(failure),
+        };
         if outcome.snapshots.len() != group.len() {
             return Err(Failure::new(Code::Other, format!("node {node} has not backed up all volumes")));
         }
@@ -143,6 +151,7 @@ pub fn snapshots<'a>(
 ) -> BoxFuture<'a, Result<Vec<Snapshot>, Failure>> {
     Box::pin(async move {
         let repository = Destination::new(destination).repository(volume)?;
+        context.check_destination(destination).await?;
         // An empty list would end the restore without data while the first server is down.
         if context.original_password().is_none() && is_copy(&context.store.view()) {
             return Err(Failure::new(Code::Conflict, "cannot open the backups of the original")
@@ -168,7 +177,7 @@ pub fn restore<'a>(
         let repository = Destination::new(&source.destination).repository(&source.volume)?;
         let key = password_for_reading(context).await?.key(&source.volume);
         let order = Order::Restore { target, key, snapshot: source.snapshot.clone() };
-        serve(context, (node, order), (&[repository], Rights::Read), progress).await
+        serve(context, (node, order), (&[repository.storage()], Rights::Read), progress).await
     })
 }
 
@@ -222,15 +231,31 @@ async fn prepare(context: &Context, repositories: &[Repository]) -> Result<Passw
     Ok(password)
 }
 
+async fn append(
+    context: &Context,
+    order: (&str, Order),
+    repositories: &[Repository],
+    progress: OnProgress<'_>,
+) -> Result<Outcome, Failure> {
+    let caches = Vec::from_iter(repositories.iter().map(|repository| cache::of(context, repository)));
+    let storage = |(repository, cache): (&Repository, &Option<Arc<Cached>>)| match cache {
+        Some(cache) => cache.clone(),
+        None => repository.storage(),
+    };
+    let storages: Vec<Arc<dyn Storage>> = repositories.iter().zip(&caches).map(storage).collect();
+    let outcome = serve(context, order, (&storages, Rights::Append), progress).await?;
+    drop(tokio::task::spawn_blocking(move || caches.iter().flatten().for_each(|cache| cache.trim())).await);
+    Ok(outcome)
+}
+
 async fn serve(
     context: &Context,
     (node, order): (&str, Order),
-    (repositories, rights): (&[Repository], Rights),
+    (storages, rights): (&[Arc<dyn Storage>], Rights),
     progress: OnProgress<'_>,
 ) -> Result<Outcome, Failure> {
-    let storages: Vec<_> = repositories.iter().map(Repository::storage).collect();
     let stream = nodes::open_stream(context, node, order).await?;
-    server::serve(stream, &storages, rights, progress).await.map_err(|error| {
+    server::serve(stream, storages, rights, progress).await.map_err(|error| {
         let node = node.to_owned();
         match error {
             server::Error::Stream(_) | server::Error::Closed | server::Error::Silent => {
@@ -278,7 +303,11 @@ async fn record(
             "backed up a volume"
         );
         let failure = volume.bound_claim(&context.state()).and_then(|claim| coverage::mistake(&claim));
-        status::write(context, volume, &|_| Status { last: Some(last.clone()), failure: failure.clone() })
-            .await;
+        status::write(context, volume, &|_| Status {
+            last: Some(last.clone()),
+            failure: failure.clone(),
+            running: None,
+        })
+        .await;
     }
 }

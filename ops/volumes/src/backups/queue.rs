@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::time::Duration;
 
 use api_objects::ids::VolumeName;
 
@@ -11,6 +12,12 @@ const RUNNING_MAX: usize = 4;
 const OF_NODE_MAX: usize = 2;
 /// The large volumes of one namespace leave a place to the others, in the server and on each node.
 const OF_NAMESPACE_MAX: usize = RUNNING_MAX - 1;
+/// A backup that has run for this long no longer keeps the small volumes waiting. Their node has a turn for them.
+const LONG: Duration = Duration::from_secs(15);
+/// A volume is small if its last backup had at most this many bytes, or if it has none.
+const SMALL_BYTES_MAX: u64 = 1 << 30;
+/// The limit for all backups together, in case many volumes were taken for small.
+const WITH_LONG_MAX: usize = 3 * RUNNING_MAX;
 
 /// A volume that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +25,8 @@ pub(super) struct Due {
     pub(super) volume: VolumeName,
     pub(super) namespace: String,
     pub(super) hostname: String,
+    /// The size of its last backup, or 0.
+    pub(super) last_bytes: u64,
 }
 
 /// The caller adds each volume at most once.
@@ -33,8 +42,26 @@ impl Queue {
         self.waiting.entry(due.namespace.clone()).or_default().push_back(due);
     }
 
-    /// Takes the next volume that may begin beside the running ones.
-    pub(super) fn pop(&mut self, running: &[&Due]) -> Option<Due> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Takes the next volume that may begin beside the running ones, which come with their age.
+    pub(super) fn pop(&mut self, running: &[(&Due, Duration)]) -> Option<Due> {
+        let all = Vec::from_iter(running.iter().map(|(due, _)| *due));
+        let short = Vec::from_iter(running.iter().filter(|(_, age)| *age < LONG).map(|(due, _)| *due));
+        // The last places are left to namespaces that have few.
+        let may_pass = |due: &Due| {
+            let own = all.iter().filter(|one| one.namespace == due.namespace).count();
+            due.last_bytes <= SMALL_BYTES_MAX && own < WITH_LONG_MAX / 2
+        };
+        self.pop_beside(&all, |_| true).or_else(|| {
+            (short.len() < all.len() && all.len() < WITH_LONG_MAX)
+                .then(|| self.pop_beside(&short, may_pass))?
+        })
+    }
+
+    fn pop_beside(&mut self, running: &[&Due], is_eligible: impl Fn(&Due) -> bool) -> Option<Due> {
         if running.len() >= RUNNING_MAX {
             return None;
         }
@@ -43,7 +70,9 @@ impl Queue {
         };
         let fits = |due: &Due| {
             let mut beside = running.iter().filter(|one| one.hostname == due.hostname);
-            beside.clone().count() < OF_NODE_MAX && beside.all(|one| one.namespace != due.namespace)
+            is_eligible(due)
+                && beside.clone().count() < OF_NODE_MAX
+                && beside.all(|one| one.namespace != due.namespace)
         };
         let later = self.waiting.range::<str, _>((Excluded(&*self.last), Unbounded));
         let earlier = self.waiting.range::<str, _>((Unbounded, Included(&*self.last)));
@@ -65,14 +94,15 @@ impl Queue {
 mod tests {
     use super::*;
 
-    /// A volume is named by its namespace and its node.
+    /// A volume is named by its namespace and its node. That of a large one ends with a plus.
     fn queue(volumes: &str) -> Queue {
         let mut queue = Queue::default();
         for volume in volumes.split(' ') {
             queue.push(Due {
                 volume: VolumeName::new(volume),
                 namespace: volume[..1].into(),
-                hostname: volume[1..].into(),
+                hostname: volume[1..2].into(),
+                last_bytes: if volume.ends_with('+') { u64::MAX } else { 0 },
             });
         }
         queue
@@ -98,7 +128,21 @@ mod tests {
             ("a1 b2 c3 d4 e5", "a1 b2 c3 d4"),
         ] {
             let (mut queue, mut running) = (queue(waiting), Vec::new());
-            while let Some(due) = queue.pop(&Vec::from_iter(&running)) {
+            while let Some(due) = queue.pop(&Vec::from_iter(running.iter().map(|due| (due, Duration::ZERO))))
+            {
+                running.push(due);
+            }
+            assert_eq!(names(running), expected);
+        }
+    }
+
+    #[test]
+    fn small_volumes_pass_long_backups_within_a_bound() {
+        for (waiting, expected) in
+            [("a1+ b1+ c1+ a1 c1", "a1+ b1+ c1 a1"), ("a1 a1 a1 a1 a1 a1 a1 a1", "a1 a1 a1 a1 a1 a1")]
+        {
+            let (mut queue, mut running) = (queue(waiting), Vec::new());
+            while let Some(due) = queue.pop(&Vec::from_iter(running.iter().map(|due| (due, LONG)))) {
                 running.push(due);
             }
             assert_eq!(names(running), expected);

@@ -3,7 +3,6 @@
 //! Each server verifies its own backup of the objects. All of them see the same volumes and images in a bucket, so only the
 //! leader reads those.
 
-use std::path::Path;
 use std::time::Duration;
 
 use command::failure::{Code, Failure, Step as _};
@@ -32,8 +31,8 @@ const WAIT_MAX: Duration = Duration::from_hours(1);
 const FILE: &str = "backup-verification.json";
 
 /// Runs for as long as it is polled.
-pub(super) async fn run(context: &Context, backups: &Backups, server_dir: &Path) {
-    let file = server_dir.join(FILE);
+pub(super) async fn run(context: &Context, backups: &Backups) {
+    let file = context.server_dir.join(FILE);
     let mut last =
         std::fs::read(&file).ok().and_then(|text| serde_json::from_slice::<Verification>(&text).ok());
     loop {

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api_objects::copies::Place;
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::plan::{self, Past};
 use super::queue::{Due, Queue};
-use super::{coverage, orders, repository, status};
+use super::{coverage, orders, progress, repository, status};
 use crate::context::Context;
 use crate::inventory::{self, CLAIMS, Node, State, VOLUMES, Volume};
 
@@ -123,6 +123,8 @@ impl Scheduler<'_> {
                 changes = settings.next() => changes.ok().map(|_| self.on_configuration())?,
                 Some((name, ending)) = self.work.next() => self.on_end(&name, &ending),
                 () = tokio::time::sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => self.on_timer(),
+                // A running backup may have become a long one.
+                () = tokio::time::sleep(SETTLE), if !self.queue.is_empty() => {}
             }
         }
     }
@@ -165,9 +167,12 @@ impl Scheduler<'_> {
         self.volumes.entry(name.clone()).or_default().timer = None;
         let state = self.context.state();
         match Volume::read(&state, &name).filter(|volume| self.next_work(&state, volume).is_some()) {
-            Some(Volume { namespace, hostname, .. }) => {
+            Some(volume) => {
+                // The size of the files includes their holes.
+                let last_bytes = volume.status().last.map_or(0, |last| last.bytes.min(volume.bytes()));
+                let Volume { namespace, hostname, .. } = volume;
                 self.volumes.entry(name.clone()).or_default().is_queued = true;
-                self.queue.push(Due { volume: name, namespace, hostname });
+                self.queue.push(Due { volume: name, namespace, hostname, last_bytes });
             }
             None => self.set_timer(&state, &name, RECHECK),
         }
@@ -289,7 +294,7 @@ impl Scheduler<'_> {
 
     fn begin_due(&mut self) {
         while let Some(due) =
-            self.queue.pop(&Vec::from_iter(self.running.values().map(|running| &running.due)))
+            self.queue.pop(&Vec::from_iter(self.running.values().map(|one| (&one.due, one.began.elapsed()))))
         {
             let (state, name) = (self.context.state(), due.volume.clone());
             self.volumes.entry(name.clone()).or_default().is_queued = false;
@@ -321,13 +326,16 @@ impl Tracked {
 async fn execute(context: &Context, need: Need, group: Vec<Volume>, destination: Option<PathBuf>) -> Ending {
     let (failure, ending) = match (need, destination) {
         (Need::Backup(_), Some(destination)) => {
-            let Err(failure) =
-                orders::back_up(context, &group, &destination, BackupKind::Scheduled, &|_| {}).await
-            else {
-                return Ending::Completed;
+            let latest = Mutex::default();
+            let note = |progress| *latest.lock().expect("no holder panics") = progress;
+            let result = tokio::select! {
+                result = orders::back_up(context, &group, &destination, BackupKind::Scheduled, &note) => result,
+                never = progress::show(context, &group, &latest) => match never {},
             };
+            let Err(failure) = result else { return Ending::Completed };
             let state = context.state();
-            if group.iter().any(|one| Volume::read(&state, &one.name).is_none_or(|now| now.is_locked())) {
+            let is_away = |now: Volume| now.is_locked() || now.bound_claim(&state).is_none();
+            if group.iter().any(|one| Volume::read(&state, &one.name).is_none_or(is_away)) {
                 return Ending::Other;
             }
             let (volume, failure) = (group.first().map(Volume::label), status::shortened(&failure.summary()));
@@ -338,7 +346,12 @@ async fn execute(context: &Context, need: Need, group: Vec<Volume>, destination:
         (Need::Correction(failure), _) => (failure, Ending::Other),
     };
     for volume in &group {
-        status::write(context, volume, &|before| Status { failure: failure.clone(), ..before }).await;
+        status::write(context, volume, &|before| Status {
+            failure: failure.clone(),
+            running: None,
+            ..before
+        })
+        .await;
     }
     ending
 }

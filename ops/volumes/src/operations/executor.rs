@@ -22,6 +22,8 @@ const LEASE: Duration = Duration::from_secs(15);
 /// The time between two looks at the objects while the pods run, and while they are stopped.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 const LOOK_EVERY_LOCKED: Duration = Duration::from_millis(200);
+/// A command that has shown no sign of life for this time is gone. It shows one every few seconds.
+const COMMAND_SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Requests to delete pods at a time.
 const DELETIONS_MAX: usize = 16;
 
@@ -31,6 +33,8 @@ struct Attempt<'a> {
     operation: Operation,
     orders: &'a watch::Sender<Orders>,
     written: Instant,
+    /// When the sign of life of the command last changed.
+    followed: Instant,
     locked: Option<(Users, Instant)>,
     /// Whether a volume may name the new copies.
     may_have_switched: bool,
@@ -53,6 +57,7 @@ pub(super) async fn run(environment: Arc<dyn Environment>, operation: Operation)
         operation,
         orders: &orders,
         written,
+        followed: written,
         locked: None,
         may_have_switched: false,
     };
@@ -131,6 +136,15 @@ impl Attempt<'_> {
         let (own, read) = (&self.operation.record, &operation.record);
         if !read.phase.is_running() || read.attempt != own.attempt || read.claims != own.claims {
             return None;
+        }
+        if operation.followed() != self.operation.followed() {
+            self.followed = Instant::now();
+        }
+        if operation.followed().is_some()
+            && self.followed.elapsed() > COMMAND_SILENCE_MAX
+            && !operation.is_cancelled()
+        {
+            return Some(Step::Commit(vec![operation.cancel()]));
         }
         if read.phase == Phase::Stopping && self.locked.is_none() {
             self.locked = Some((Users::of(&*objects, read), Instant::now()));

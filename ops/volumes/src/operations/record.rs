@@ -22,6 +22,8 @@ use super::objects::{self, CONFIG_MAPS, Objects, Write};
 pub const NAMESPACE: &str = "kube-system";
 /// The key in the ConfigMap that cancels the operation.
 pub const CANCEL: &str = "cancel";
+/// The key in the ConfigMap of a backup that its command keeps changing. A server cancels the backup when that has ended.
+pub const FOLLOWED: &str = "followed";
 /// The ids of the operations of a restored cluster begin with this.
 pub const OF_CLUSTER: &str = "cluster";
 const RECORD: &str = "record";
@@ -144,6 +146,17 @@ impl Operation {
     /// Whether a user has asked to cancel it.
     pub fn is_cancelled(&self) -> bool {
         !self.object["data"][CANCEL].is_null()
+    }
+
+    /// The last sign of life of its command. Only a backup has one, unless its command is of an earlier version.
+    pub(super) fn followed(&self) -> Option<&str> {
+        self.object["data"][FOLLOWED].as_str()
+    }
+
+    pub(super) fn cancel(&self) -> Write {
+        let mut object = self.object.clone();
+        object["data"][CANCEL] = "true".into();
+        Write::put(CONFIG_MAPS, object)
     }
 
     pub(super) fn read(objects: &dyn Objects, id: &str) -> Option<Self> {

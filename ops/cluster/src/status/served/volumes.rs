@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use api_objects::copies::{self, LOCK, OVERSIZED, Place, STRAY};
+use api_objects::copies::{self, FULL, LOCK, MISSING_DISK, OVERSIZED, Place, STRAY};
 use api_objects::directories::{self, HOSTNAME, USED, annotation};
 use api_objects::node_affinity::{NodeIdentity, NodeSelector};
 use api_objects::tree::{at, str_at};
@@ -90,6 +90,7 @@ impl<'a> Volumes<'a> {
         }
         found.extend(self.of_sizes(&own));
         found.extend(self.stray_copies());
+        found.extend(self.nodes.iter().filter_map(missing_disk));
         found.extend(own.iter().filter_map(|volume| self.stuck(volume, now)));
         found
     }
@@ -139,7 +140,7 @@ impl<'a> Volumes<'a> {
                     SignedDuration::try_from(interval.saturating_mul(2)).unwrap_or(SignedDuration::MAX);
                 now.duration_since(since) > twice.saturating_add(DELAY_MAX)
             };
-            let Status { last, failure } = Status::of(volume);
+            let Status { last, failure, .. } = Status::of(volume);
             exposed.extend(last.as_ref().filter(|last| last.is_on_same_host).map(|_| claim(volume)));
             match (failure, last) {
                 (Some(failure), _) => failing.push(format!("{} ({})", claim(volume), quoted(&failure))),
@@ -180,7 +181,7 @@ impl<'a> Volumes<'a> {
     fn of_sizes(&self, volumes: &[&Value]) -> Vec<Finding> {
         let by_name: BTreeMap<&str, &Value> =
             volumes.iter().map(|volume| (str_at(volume, "metadata.name"), *volume)).collect();
-        let (mut above, mut full) = (Vec::new(), Vec::new());
+        let [mut above, mut full, mut exhausted] = [const { Vec::new() }; 3];
         for node in self.nodes {
             for (name, used) in listed(node, OVERSIZED).filter_map(|item| item.split_once('=')) {
                 let volume =
@@ -196,10 +197,21 @@ impl<'a> Volumes<'a> {
                     full.push(text);
                 }
             }
+            for (name, what) in listed(node, FULL).filter_map(|item| item.split_once('=')) {
+                let volume =
+                    by_name.get(name).filter(|volume| directories::hostname(volume) == hostname(node));
+                let what = if what.starts_with("inodes") {
+                    "its files have taken nearly all inodes"
+                } else {
+                    "no space left"
+                };
+                exhausted.extend(volume.map(|volume| format!("{} ({what})", claim(volume))));
+            }
         }
         let fix = "delete files, or raise spec.resources.requests.storage of the claim";
         [
             (above, Name::VolumeOversized, "these volumes are directories that hold more than their size"),
+            (exhausted, Name::VolumeFull, "these volumes are full, so that writes fail"),
             (full, Name::VolumeNearlyFull, "these volumes are nearly full"),
         ]
         .into_iter()
@@ -246,6 +258,18 @@ impl<'a> Volumes<'a> {
             format!("wait, or run: kontiki volume cancel {}", word(id)),
         ))
     }
+}
+
+fn missing_disk(node: &Object) -> Option<Finding> {
+    // The advice of a node is not passed on, because an operator would run it as root.
+    let (reason, name) =
+        (node.metadata.annotations.get(MISSING_DISK)?.split(';').next()?, &node.metadata.name);
+    let what = format!("node {name} serves no built-in volume: {}", quoted(reason));
+    let (root, consent) = (directories::ROOT, command::disk_identity::CONSENT);
+    let fix = format!(
+        "mount its disk; to start anew with what is there now, on that host: mkdir -p {root} && touch {root}/{consent}"
+    );
+    Some(Finding::new(Name::VolumeDiskMissing, format!("node/{name}"), what, fix))
 }
 
 /// One finding for each host that does not serve its built-in volumes.

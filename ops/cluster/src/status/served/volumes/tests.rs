@@ -52,7 +52,7 @@ fn backed_up(
         pause_ms: 1,
         bytes: 1,
     });
-    let status = json!(Status { last, failure: failure.map(str::to_owned) });
+    let status = json!(Status { last, failure: failure.map(str::to_owned), running: None });
     all.bound[0]["metadata"]["annotations"][STATUS] = status.to_string().into();
     all
 }
@@ -132,6 +132,16 @@ fn what_a_node_reports_is_named_by_its_claim() {
         ),
         (OVERSIZED, format!("pvc-u={}", 95 << 20), &["nearly full: shop/data"]),
         (OVERSIZED, format!("pvc-u={},pvc-gone=1,x", 40 << 20), &[]),
+        (
+            FULL,
+            "pvc-gone=bytes:1,pvc-u=inodes:1".to_owned(),
+            &["Degraded", "shop/data (its files have taken nearly all inodes)"],
+        ),
+        (
+            MISSING_DISK,
+            "nothing is mounted at /d; run this".to_owned(),
+            &["volume: nothing is mounted at /d", ".kontiki-new"],
+        ),
         (STRAY, "pvc-v_first".to_owned(), &["Healthy", "pvc-v_first (on n)"]),
     ] {
         check(&cluster(Some(("True", json!({key: value})))), false, expected);

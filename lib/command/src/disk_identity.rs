@@ -1,0 +1,212 @@
+//! Tells a directory whose disk is not mounted from one that is new.
+//!
+//! The directory gets an empty file with a unique name, its *mark*. A *record* on another disk names the mark, and the mount that
+//! had the directory. The mount matters because a user who moves the data to a new disk often leaves a copy, with its mark, below
+//! the mount point.
+
+use std::borrow::Cow;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
+use serde::{Deserialize, Serialize};
+
+use crate::failure::{Code, Failure, Step as _};
+use crate::shell::quoted;
+use crate::{machine, private_file};
+
+/// The file with which a user says that the directory is to be used as it is. It is removed when that has been recorded.
+pub const CONSENT: &str = ".kontiki-new";
+/// The beginning of the name of a mark. With the dot, `rm -r DIR/*` empties a directory and leaves its identity.
+const MARK: &str = ".kontiki-disk-";
+
+/// A directory that must not be taken for empty while its disk is missing. All methods block.
+#[derive(Clone, Debug)]
+pub struct Guarded {
+    /// What the directory is for, such as "the data directory".
+    pub purpose: &'static str,
+    /// The directory.
+    pub directory: PathBuf,
+    /// The file of the record. One for another directory is ignored, and replaced.
+    pub record: PathBuf,
+    /// Whether the directory is reached through [`machine::path`].
+    pub is_of_machine: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    directory: PathBuf,
+    mark: String,
+    mount: PathBuf,
+}
+
+/// Lets the next start use a directory that a command has just filled on purpose, also if it is on a new disk.
+///
+/// # Errors
+/// The directory cannot be written.
+pub fn consent(directory: &Path) -> Result<(), Failure> {
+    File::create(directory.join(CONSENT)).map(drop).step(&format!("cannot write to {}", directory.display()))
+}
+
+impl Guarded {
+    /// Writes nothing. A directory that has no record passes.
+    ///
+    /// # Errors
+    /// The directory is not the recorded one.
+    pub fn check(&self) -> Result<(), Failure> {
+        let Some(Record { mark, mount, .. }) = self.read() else { return Ok(()) };
+        // This comes first, because it triggers an automount.
+        let found = self.reach(&self.directory.join(&mark)).and_then(|path| path.metadata());
+        let (directory, is_mounted) = (self.directory.display(), self.is_mount(&mount));
+        if (found.is_ok() && is_mounted) || self.has(CONSENT) {
+            return Ok(());
+        }
+        let why = match found {
+            _ if !is_mounted => format!("nothing is mounted at {}", mount.display()),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => error.to_string(),
+            _ => format!(
+                "it lacks its file {mark}, so it was removed, or its disk is not mounted or is another one"
+            ),
+        };
+        let anew = format!(
+            "mkdir -p {} && touch {}",
+            quoted(&directory.to_string()),
+            quoted(&self.directory.join(CONSENT).to_string_lossy())
+        );
+        Err(Failure::new(Code::Unavailable, format!("{} {directory} is missing", self.purpose))
+            .why(why)
+            .fix(format!("mount its disk; to start anew with what is there now: {anew}")))
+    }
+
+    /// Marks and records a directory that has passed [`Self::check`], unless that is done. It creates the directory.
+    ///
+    /// # Errors
+    /// The mark or the record cannot be written.
+    pub fn adopt(&self) -> io::Result<()> {
+        static ADOPTING: Mutex<()> = Mutex::new(());
+        let _held = ADOPTING.lock().unwrap_or_else(PoisonError::into_inner);
+        let (before, has_consent) = (self.read(), self.has(CONSENT));
+        // The mark stays the same, so that a user can alternate between two disks after one consent for each.
+        let unique =
+            || format!("{MARK}{:x}-{:x}", jiff::Timestamp::now().as_microsecond(), std::process::id());
+        let mark = before.as_ref().map_or_else(unique, |record| record.mark.clone());
+        let directory = self.reach(&self.directory)?;
+        if before.is_none() || has_consent {
+            machine::create_directory(&directory)?;
+            File::create(directory.join(&mark))?.sync_all()?;
+            machine::give(&directory.join(&mark));
+            // A record whose mark is lost in a power cut would stop the next start.
+            directory
+                .ancestors()
+                .take(2)
+                .filter_map(|folder| File::open(folder).ok())
+                .try_for_each(|folder| folder.sync_all())?;
+        }
+        let mount = match &before {
+            // The disk may have been unmounted since the check.
+            Some(before) if !has_consent && !self.is_mount(&before.mount) => return Ok(()),
+            _ => self.mount(),
+        };
+        let record = Record { directory: self.directory.clone(), mark, mount };
+        if before.as_ref() != Some(&record) {
+            let written =
+                private_file::write_private(&self.record, &(serde_json::to_string(&record)? + "\n"));
+            written.map_err(|failure| io::Error::other(failure.summary()))?;
+        }
+        if has_consent { fs::remove_file(directory.join(CONSENT)) } else { Ok(()) }
+    }
+
+    /// Removes the mark and the record, as far as they exist.
+    pub fn forget(&self) {
+        let mark = self.read().map(|record| self.directory.join(record.mark));
+        let _ = mark.map(|mark| self.reach(&mark).and_then(fs::remove_file));
+        let _ = fs::remove_file(&self.record);
+    }
+
+    /// The mount point of the file system that has the directory.
+    pub fn mount(&self) -> PathBuf {
+        let resolved = match self.reach(&self.directory) {
+            Ok(Cow::Borrowed(path)) => path.canonicalize().ok(),
+            _ => None,
+        };
+        let mut folders = resolved.as_ref().unwrap_or(&self.directory).ancestors();
+        folders.find(|folder| self.is_mount(folder)).unwrap_or(Path::new("/")).to_owned()
+    }
+
+    fn read(&self) -> Option<Record> {
+        let record: Record = serde_json::from_slice(&fs::read(&self.record).ok()?).ok()?;
+        (record.directory == self.directory).then_some(record)
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.reach(&self.directory.join(name)).is_ok_and(|path| path.exists())
+    }
+
+    fn is_mount(&self, path: &Path) -> bool {
+        let status =
+            |path: Cow<'_, Path>| rustix::fs::statx(CWD, &*path, AtFlags::empty(), StatxFlags::empty()).ok();
+        path == Path::new("/")
+            || self
+                .reach(path)
+                .ok()
+                .and_then(status)
+                .is_some_and(|status| status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    }
+
+    fn reach<'a>(&self, path: &'a Path) -> io::Result<Cow<'a, Path>> {
+        if self.is_of_machine { machine::path(path) } else { Ok(Cow::Borrowed(path)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn guarded(top: &Path, name: &str) -> Guarded {
+        Guarded {
+            purpose: "the data",
+            directory: top.join(name),
+            record: top.join("record"),
+            is_of_machine: false,
+        }
+    }
+
+    #[test]
+    fn another_directory_is_refused_until_the_user_consents() {
+        let top = tempfile::tempdir().unwrap();
+        let (data, away) = (guarded(top.path(), "data"), top.path().join("away"));
+        data.check().unwrap();
+        data.adopt().unwrap();
+        fs::rename(&data.directory, &away).unwrap();
+        assert!(data.check().unwrap_err().summary().contains("lacks its file"));
+        assert!(!data.directory.exists());
+        fs::create_dir(&data.directory).unwrap();
+        data.adopt().unwrap();
+        assert!(data.check().is_err());
+        guarded(top.path(), "other").check().unwrap();
+
+        fs::write(data.directory.join(CONSENT), "").unwrap();
+        data.check().unwrap();
+        data.adopt().unwrap();
+        data.check().unwrap();
+        assert!(!data.has(CONSENT));
+        // The first disk is still known.
+        fs::remove_dir_all(&data.directory).unwrap();
+        fs::rename(&away, &data.directory).unwrap();
+        data.check().unwrap();
+    }
+
+    #[test]
+    fn a_copy_below_the_mount_point_is_refused() {
+        let top = tempfile::tempdir().unwrap();
+        let data = guarded(top.path(), "data");
+        data.adopt().unwrap();
+        let record = Record { mount: data.directory.clone(), ..data.read().unwrap() };
+        fs::write(&data.record, serde_json::to_vec(&record).unwrap()).unwrap();
+        data.adopt().unwrap();
+        let expected = format!("nothing is mounted at {}", data.directory.display());
+        assert!(data.check().unwrap_err().summary().ends_with(&expected));
+    }
+}

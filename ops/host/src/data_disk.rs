@@ -1,0 +1,139 @@
+//! Keeps a server, an agent or a witness from beginning anew in a data directory whose disk is late or absent.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use command::disk_identity::Guarded;
+use command::failure::Failure;
+use command::shell;
+
+use crate::files::{SETTINGS, replace};
+use crate::role::Role;
+
+/// Makes the service wait for its mounts. It is apart from the unit, which users edit and upgrades leave alone.
+pub(crate) const DROP_IN: &str = "/etc/systemd/system/kontiki.service.d/mounts.conf";
+/// The folder of the records.
+const RECORDS: &str = "disks";
+const POLL_PAUSE: Duration = Duration::from_millis(500);
+/// The reason is repeated after this many pauses, so that it is at the end of the log.
+const REPEAT_AFTER: u32 = 600;
+
+/// The data directory of a role, with the place of its records.
+pub struct DataDisk {
+    /// The directory, and the folder of the role in it, which may have a disk of its own.
+    guarded: Option<[Guarded; 2]>,
+}
+
+impl DataDisk {
+    /// The records of a server are beside the kubeconfig that a new cluster would replace. The other roles have records only on
+    /// a host with a folder for settings.
+    pub fn new(data_dir: &Path, role: Role, kubeconfig: Option<&Path>) -> Self {
+        let settings = || Path::new(SETTINGS).is_dir().then(|| PathBuf::from(SETTINGS));
+        let beside = kubeconfig.and_then(|file| Some(std::path::absolute(file).ok()?.parent()?.to_owned()));
+        let places = beside.or_else(settings).zip(std::path::absolute(data_dir).ok());
+        let guarded = places.map(|(records, top)| {
+            [top.clone(), top.join(role.to_string())].map(|directory| {
+                let directory = PathBuf::from_iter(directory.components());
+                let name = directory.to_string_lossy().trim_matches('/').replace('/', "-");
+                let record = records.join(RECORDS).join(format!("{name}.json"));
+                Guarded { purpose: "the data directory", directory, record, is_of_machine: false }
+            })
+        });
+        Self { guarded }
+    }
+
+    /// Writes nothing.
+    ///
+    /// # Errors
+    /// The directory is not that of the last start.
+    pub fn check(&self) -> Result<(), Failure> {
+        self.guarded.iter().flatten().try_for_each(Guarded::check)
+    }
+
+    /// Removes the marks and the records, so that any directory passes.
+    pub(crate) fn forget(&self) {
+        for guarded in self.guarded.iter().flatten() {
+            guarded.forget();
+            // It stays while it has other records.
+            let _ = guarded.record.parent().map(std::fs::remove_dir);
+        }
+    }
+
+    /// Returns when the directory is that of the last start, and records it for the next one.
+    pub fn wait(&self) {
+        let mut pauses = 0_u32;
+        while let Err(failure) = self.check() {
+            if pauses.is_multiple_of(REPEAT_AFTER) {
+                tracing::warn!(failure = failure.summary(), fix = failure.advice(), "waiting for a disk");
+            }
+            std::thread::sleep(POLL_PAUSE);
+            pauses = pauses.wrapping_add(1);
+        }
+        let Some([top, own]) = &self.guarded else { return };
+        // Manuals and messages tell users to move the folder of a role away, so it has an identity only with a disk of its own.
+        let has_own_disk = || own.directory.is_dir() && own.mount() != top.mount();
+        let adopted = top.adopt().and_then(|()| if has_own_disk() { own.adopt() } else { Ok(()) });
+        // The start explains a directory that cannot be written, or goes on with a full disk.
+        if let Err(error) = adopted {
+            tracing::debug!(%error, "cannot record the disk of the data directory");
+        }
+        if Role::installed().is_some() && std::env::var_os("INVOCATION_ID").is_some() {
+            refresh_drop_in(&own.directory);
+        }
+    }
+}
+
+/// The text of [`DROP_IN`] for the folder of a role. The API works without the disks of volumes and backups, so the service only
+/// starts after them.
+pub(crate) fn drop_in(folder: &Path) -> String {
+    let path = folder
+        .to_string_lossy()
+        .replace('\\', "\\\\")
+        .replace('"', "\\\"")
+        .replace('%', "%%")
+        .replace('\n', " ");
+    let path = if path.contains([' ', '\\', '\'']) { format!("\"{path}\"") } else { path };
+    format!(
+        "# Kontiki replaces this file.\n[Unit]\nRequiresMountsFor={path}\nAfter=var-lib-kontiki-volumes.mount remote-fs.target\n"
+    )
+}
+
+/// Follows a changed data directory, and gives the file to installations of earlier versions.
+fn refresh_drop_in(folder: &Path) {
+    let text = drop_in(folder);
+    if std::fs::read_to_string(DROP_IN).ok().as_ref() == Some(&text) {
+        return;
+    }
+    let written = replace(Path::new(DROP_IN), 0o600, |path| std::fs::write(path, &text));
+    let reload = |()| shell::run("systemctl daemon-reload").map_err(|failure| failure.summary());
+    if let Err(error) = written.map_err(|error| error.to_string()).and_then(reload) {
+        tracing::warn!(error, file = DROP_IN, "cannot make the service wait for its mounts");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn systemd_reads_the_path_as_one_word() {
+        for (path, word) in
+            [("/var/lib/kontiki/server", "/var/lib/kontiki/server"), ("/my disk/5%", "\"/my disk/5%%\"")]
+        {
+            assert!(drop_in(Path::new(path)).contains(&format!("\nRequiresMountsFor={word}\n")), "{path}");
+        }
+    }
+
+    #[test]
+    fn the_folder_of_a_role_may_be_moved_away_and_the_directory_may_not() {
+        let top = tempfile::tempdir().unwrap();
+        let data = top.path().join("data");
+        let disk = DataDisk::new(&data, Role::Server, Some(&top.path().join("kubeconfig")));
+        std::fs::create_dir_all(data.join("server")).unwrap();
+        disk.wait();
+        std::fs::remove_dir(data.join("server")).unwrap();
+        disk.check().unwrap();
+        std::fs::remove_dir_all(&data).unwrap();
+        assert!(disk.check().is_err());
+    }
+}

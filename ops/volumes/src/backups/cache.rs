@@ -1,0 +1,49 @@
+//! Gives each volume a folder for [`Cached`] in the directory of the server, and removes those that are no longer needed.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_backup::destination::{Writing, check_room};
+use volume_data::cache::Cached;
+
+use super::repository::{Repository, destination, is_shared};
+use crate::context::Context;
+use crate::inventory::VOLUMES;
+
+const FOLDER: &str = "backup-cache";
+const SWEEP_EVERY: Duration = Duration::from_hours(1);
+
+/// The repository with its cache, for one backup. A directory needs none.
+pub(super) fn of(context: &Context, repository: &Repository) -> Option<Arc<Cached>> {
+    let own = context.server_dir.clone();
+    let has_room = move |bytes| {
+        rustix::fs::statfs(&*own).is_ok_and(|disk| check_room(&disk, bytes, Writing::Data).is_ok())
+    };
+    let folder = context.server_dir.join(FOLDER).join(repository.volume.as_str());
+    is_shared(repository.path())
+        .then(|| Arc::new(Cached::new(repository.storage(), folder, Box::new(has_room))))
+}
+
+/// Runs for as long as it is polled.
+pub(super) async fn sweep(context: &Context) {
+    loop {
+        tokio::time::sleep(SWEEP_EVERY).await;
+        let (state, top) = (context.state(), context.server_dir.join(FOLDER));
+        let removing = move || {
+            let has_bucket = destination(&state).as_deref().is_some_and(is_shared);
+            let is_needed = |folder: &Path| {
+                let name = folder.file_name().unwrap_or_default().to_string_lossy();
+                has_bucket && state.find(VOLUMES, "", &name).is_some()
+            };
+            let folders: Vec<PathBuf> =
+                top.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+            // The next sweep repeats a removal that fails.
+            folders
+                .iter()
+                .filter(|folder| !is_needed(folder))
+                .for_each(|folder| drop(std::fs::remove_dir_all(folder)));
+        };
+        drop(tokio::task::spawn_blocking(removing).await);
+    }
+}
