@@ -80,6 +80,7 @@ STAGES = (
                  patterns('tests::nodes scenarios::troubles::every_server')),
             Part('way-back', '30 seeds of an operator who changes, deletes and restores an application',
                  patterns('tests::nodes scenarios::random_operators')),
+            Part('host-disks', 'the scenarios of volumes on ext4, xfs and btrfs, nearly full, and without loop devices'),
             Part('runtime', 'containerd 2 from the folder CONTAINERD, and an installation on that in CONTAINERD_1_7'),
             Part('soak', '90 minutes of churn, backups and moves, in which nothing may leak'),
         ),
@@ -156,6 +157,7 @@ STAGES = (
         ),
         long=(
             Part('long-vm', "the long story, and upstream's tests of sig-network from the folder UPSTREAM"),
+            Part('vm-disks', 'late and absent disks, a snapshot and a power cut, on Debian 12 and on 13 with SELinux'),
             Part('arm64', 'the program for arm64 under an emulator'),
         ),
         files=('tests/vm/', 'packaging/', 'netproxy/src/kernel', 'netproxy/tests/packets/', 'nodeagent/tests/rig/'),

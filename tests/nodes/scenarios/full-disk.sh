@@ -57,3 +57,8 @@ shows 'pvc-*' field node/server-0 '.metadata.annotations.kontiki\.local/deleted-
 user second 100Mi
 runs second
 shows '' field node/server-0 '.metadata.annotations.kontiki\.local/deleted-volumes'
+
+# Neither does a backup on the same disk.
+kubectl exec second -- dd if=/dev/urandom of=/d/file bs=1M count=12 conv=fsync status=none
+[ "$(free)" -le 136 ] || fallocate -l $(($(free) - 136))M "$disk/other"
+PATIENCE=0 shows '*the objects are saved*backups leave 128 MiB*' ends 1 "$KONTIKI" backup create "$disk/backups" --name "$name"

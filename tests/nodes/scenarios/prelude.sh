@@ -94,3 +94,8 @@ site() {
 
 # change OBJECT SPEC: changes fields of an object.
 change() { kubectl patch "$1" --type merge -p "spec: $2" >/dev/null; }
+
+# With KONTIKI_TEST_NO_LOOP, the hosts cannot open /dev/loop-control until they are restarted.
+for host in ${KONTIKI_TEST_NO_LOOP:+*/kontiki.pid}; do
+    on "${host%/*}" sh -c 'touch /run/no-loop && mount --bind -o ro /run/no-loop /dev/loop-control'
+done

@@ -1,6 +1,6 @@
 #!/bin/bash
 # A volume of the default class has its size, grows while it is used, and keeps its data when its host restarts or its disk
-# is full. The volumes are on a small disk of their own.
+# is full. The volumes are on a small disk of their own, with xfs and sectors of 4 KiB unless KONTIKI_TEST_DISK names others.
 
 ROOT=/var/lib/kontiki/volumes
 # claim NAME SIZE [FIELDS]
@@ -20,10 +20,17 @@ metric() {
 copy() { echo "$ROOT/$(field "pvc/$1" .spec.volumeName)_first"; }
 devices() { grep -ls "$1" /sys/block/loop*/loop/backing_file | wc -l; }
 holes() { on server-0 stat -c '%s %b' "$1" | awk '{ print ($1 > $2 * 512 ? $1 - $2 * 512 : 0) }'; }
-plug() { on server-0 sh -c "mkdir -p $ROOT && mount -o loop $FOLDER/disk $ROOT"; }
+plug() {
+    on server-0 sh -ec "mkdir -p $ROOT; loop=\$(losetup --find --show --sector-size $sector $FOLDER/disk); mount \$loop $ROOT; losetup -d \$loop"
+}
 
+IFS=- read -r kind sector <<<"${KONTIKI_TEST_DISK:-xfs-4096}"
 truncate -s 1G disk
-mkfs.ext4 -q -m 0 disk
+case $kind in
+    ext4) mkfs.ext4 -q -m 0 -b 4096 disk ;;
+    xfs) mkfs.xfs -q -s "size=$sector" disk ;;
+    btrfs) mkfs.btrfs -q --mixed disk >/dev/null ;;
+esac
 plug
 apply storage.k8s.io/v1 StorageClass xfs 'provisioner: kontiki.local/directory, volumeBindingMode: WaitForFirstConsumer,
   allowVolumeExpansion: true, parameters: {fsType: xfs}, mountOptions: [noatime]'
@@ -36,6 +43,11 @@ runs growing
 small=$(copy small) growing=$(copy growing)
 
 shows '*noatime*' kubectl exec growing -- grep ' /d ' /proc/mounts
+
+# A volume has an inode for each 4 KiB. The status names one whose empty files have used them up.
+kubectl exec small -- sh -c 'mkdir /d/empty; cd /d/empty; seq 9000 | xargs touch 2>/dev/null; [ -e 5120 ] && [ ! -e 9000 ]'
+shows '*default/small (its files have taken nearly all inodes)*' admin status
+kubectl exec small -- rm -r /d/empty
 
 # The size is a limit, and the figures are those of the volume.
 write small kept 19 >/dev/null
@@ -61,6 +73,7 @@ kubectl delete pod slow --wait=false >/dev/null
 user small
 runs small
 shows '40Mi' field pvc/small .status.capacity.storage
+[ "$(kubectl exec small -- stat -f -c %c /d)" -gt 10240 ]
 write small more 20 >/dev/null
 kubectl exec small -- rm /d/more
 
@@ -94,6 +107,9 @@ unshare --mount sh -ec "mkdir look; mount -o loop disk look; rm look/other
     e2fsck -fn look/${small##*/}/image >/dev/null; xfs_repair -nf look/${growing##*/}/image >/dev/null 2>&1
     mkdir -p server-0/root/top/changes$ROOT; cp -a --sparse=always look/pvc-* server-0/root/top/changes$ROOT"
 cluster restart server-0
+shows "*serves no built-in volume*nothing is mounted at $ROOT*.kontiki-new*" admin status
+shows "*nothing is mounted at $ROOT*" kubectl events --for pod/late
+on server-0 touch $ROOT/.kontiki-new
 shows "$kept" sum small kept
 shows "$more" sum small more
 shows "$file" sum growing file

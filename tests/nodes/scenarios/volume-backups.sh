@@ -126,6 +126,17 @@ kubectl exec writer -- rm /first/hooks
 kubectl annotate --overwrite pod writer pre.hook.backup.velero.io/{command=false,on-error=Fail} >/dev/null
 PATIENCE=0 shows '*the pre hook of the pod default/writer failed*' ends 1 admin backup create "$FOLDER/small"
 shows 'post' kubectl exec writer -- cat /first/hooks
+
+# A backup ends with its command. A server waits for half a minute until it takes a silent command for dead.
+operations() { kubectl -n kube-system get configmaps -l kontiki.local/volume-operation -o 'jsonpath={.items[*].data.record}'; }
+kubectl annotate --overwrite pod writer pre.hook.backup.velero.io/{command='["sleep", "100"]',timeout=2m} >/dev/null
+for signal in TERM ${KONTIKI_FULL:+KILL}; do
+    remove -n kube-system configmaps -l kontiki.local/volume-operation
+    "$KONTIKI" backup create "$FOLDER/ended" --name "${FOLDER##*/}" >/dev/null 2>&1 &
+    shows '*"phase":"copying"*' operations
+    kill "-$signal" $!
+    shows '*"phase":"cancelled"*' operations
+done
 kubectl annotate pod writer pre.hook.backup.velero.io/command- >/dev/null
 shows '0' field pod/writer '.status.containerStatuses[0].restartCount'
 

@@ -3,6 +3,7 @@
 //! `released.tar.gz` has backups that name no history, and keys that were created for them. Its cluster wrote the ConfigMaps
 //! `archived` and `abandoned`, was restored to the state between them, and wrote `restored`. Its schedule names the working directory.
 
+mod disks;
 mod steps;
 
 use std::path::Path;
@@ -24,13 +25,14 @@ fn backups_are_ordered_by_the_log() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
-    let hosts = &Hosts::make(7)?;
+    let hosts = &Hosts::make(8)?;
     std::thread::scope(|scope| {
         let stories = [
             scope.spawn(|| play(hosts, a_server_without_a_quorum_hides_no_write)),
             scope.spawn(|| play(hosts, backups_of_a_removed_server_go)),
             scope.spawn(|| play(hosts, latest_follows_restores_and_backups_of_the_released_version)),
             scope.spawn(|| play(hosts, a_large_namespace_is_verified_and_restored)),
+            scope.spawn(|| play(hosts, disks::a_missing_disk_is_not_an_empty_one)),
         ];
         stories.into_iter().try_for_each(|story| story.join().expect("the story does not panic"))
     })
