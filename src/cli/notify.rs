@@ -6,7 +6,7 @@ use apiserver::receivers::{HEARTBEAT, NOTIFY};
 use clap::Subcommand;
 use command::failure::{Code, Failure, Step};
 use json_tree::{Value, json};
-use kontiki_cluster::notify::trial::{NAME, Outcome, RESULTS};
+use kontiki_health::notify::trial::{NAME, Outcome, RESULTS};
 use netproxy::views::text;
 
 use super::api::{Api, ApiFlags};

@@ -7,7 +7,7 @@ use command::terminal::line;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use kontiki_cluster::peers::Membership;
-use kontiki_cluster::status::{Finding, Health, LOG, Name, RECOVER, RENEW, RESTART};
+use kontiki_health::status::{Finding, Health, LOG, Name, RECOVER, RENEW, RESTART};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
 

@@ -8,7 +8,7 @@ use json_tree::Value;
 use kontiki_backup::schedule::Backups;
 use kontiki_cluster::keys::rotation::Keys;
 use kontiki_cluster::peers::Peers;
-use kontiki_cluster::status::{Reporter, ServerParts};
+use kontiki_health::status::{Reporter, ServerParts};
 use kontiki_volumes::backups;
 use kontiki_volumes::inventory::State;
 use values::metrics::Text;

@@ -2,7 +2,7 @@
 
 use futures::FutureExt as _;
 use kontiki_cluster::client;
-use kontiki_cluster::notify::Notifier;
+use kontiki_health::notify::Notifier;
 use runtime::panics::retrying;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

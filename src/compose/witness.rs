@@ -4,6 +4,7 @@ use command::failure::Failure;
 use command::process::signals;
 use kontiki_cluster::data_dir;
 use kontiki_cluster::witness::{Witness, WitnessConfig};
+use kontiki_health::status::WitnessChecks;
 use raft_store::{Seams, Store};
 use tokio_util::sync::CancellationToken;
 
@@ -21,7 +22,7 @@ pub async fn run(
     let store = store.map_err(|error| data_dir::unopened(&dir, &error))?;
     let (stopped, peering) = (signals()?, CancellationToken::new());
     let voting = async {
-        witness.start(&store, &peering).await?;
+        witness.start::<WitnessChecks>(&store, &peering).await?;
         ready(&witness.description())?;
         allocator::unmap_program();
         Err(witness.excluded(&store).await)

@@ -29,7 +29,7 @@ pub struct CertificateInfo {
     /// The end of its validity.
     pub expires: Timestamp,
     /// When it is renewed; authorities are not.
-    pub(crate) next_renewal: Option<Timestamp>,
+    pub next_renewal: Option<Timestamp>,
     /// `ok`, `due`, `expiring` or `expired`.
     pub state: &'static str,
     /// The file that contains it.
@@ -53,7 +53,7 @@ pub fn list(data_dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Fai
 }
 
 /// Lists the certificates of the server with this directory, and those of its worker node. `kontiki dev` has no folder `server`.
-pub(crate) fn of_server(dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Failure> {
+pub fn of_server(dir: &Path, now: Timestamp) -> Result<Vec<CertificateInfo>, Failure> {
     match dir.parent().filter(|_| dir.ends_with("server")) {
         Some(data_dir) => list(data_dir, now),
         None => read(&[(dir.join("pki"), |described| renewal(described.until))], now),

@@ -22,7 +22,7 @@ pub fn local(api: &ApiServer, identity: UserInfo, user_agent: &str, term: Option
 }
 
 /// Returns a client for a connection that the API server has provided.
-pub(crate) fn unfenced(inner: Local) -> Client {
+pub fn unfenced(inner: Local) -> Client {
     Client::new(Fenced { inner, fence: None }, "default")
 }
 

@@ -1,6 +1,6 @@
 //! Checks the data directory of a server before anything is written to it, and explains why it cannot be used.
 
-pub(crate) mod needed;
+pub mod needed;
 
 use std::error::Error;
 use std::fs::DirBuilder;

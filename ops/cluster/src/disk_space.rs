@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// The interval of the samples for the trend.
-pub(crate) const SAMPLE_EVERY: Duration = Duration::from_secs(10);
+pub const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// An hour, and some more.
 const SAMPLES_MAX: usize = 370;
 /// A disk is filling up if it has lost space in each of this many periods in a row. One burst falls into two at most.
@@ -18,7 +18,7 @@ const FREE_INODES_PERCENT_MIN: u64 = 5;
 
 /// The free bytes and inodes of a device, oldest first.
 #[derive(Default)]
-pub(crate) struct Trend {
+pub struct Trend {
     device: u64,
     free: VecDeque<(Instant, [u64; 2])>,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Trend {
 impl Trend {
     /// Keeps a sample of the free bytes and inodes if one is due. Returns the seconds until either are used up, if they decline
     /// steadily.
-    pub(crate) fn extend(&mut self, device: u64, present: [u64; 2], now: Instant) -> Option<u64> {
+    pub fn extend(&mut self, device: u64, present: [u64; 2], now: Instant) -> Option<u64> {
         if std::mem::replace(&mut self.device, device) != device {
             self.free.clear();
         }
@@ -47,11 +47,11 @@ impl Trend {
     }
 }
 
-pub(crate) fn lacks_bytes(free: u64, total: u64) -> bool {
+pub fn lacks_bytes(free: u64, total: u64) -> bool {
     free < AMPLE_BYTES && is_below(free, total, FREE_PERCENT_MIN)
 }
 
-pub(crate) fn lacks_inodes(free: u64, total: u64) -> bool {
+pub fn lacks_inodes(free: u64, total: u64) -> bool {
     is_below(free, total, FREE_INODES_PERCENT_MIN)
 }
 

@@ -19,7 +19,7 @@ use crate::peers::{FOUNDER, MEMBER};
 use crate::{clock, joining};
 
 const IDENTITY: &str = "identity.json";
-pub(crate) const FOUNDING: &str = "founding";
+pub const FOUNDING: &str = "founding";
 
 /// The settings of this start of a server that concern its data directory.
 pub struct ServerStart<'a> {

@@ -25,7 +25,7 @@ use crate::config::cluster::{self, ClusterSettings};
 use serving::Owners;
 
 /// The ConfigMap in kube-system from which joining nodes read the settings and the authority of the cluster.
-pub(crate) const CONFIG_MAP: &str = "kontiki-cluster";
+pub const CONFIG_MAP: &str = "kontiki-cluster";
 /// The key of the authority's certificate in the ConfigMap.
 pub(crate) const AUTHORITY: &str = "ca.crt";
 /// The group of the users with a token for nodes.

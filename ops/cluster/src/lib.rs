@@ -17,8 +17,6 @@
 //! | `disk_space` | the limits for the space on a disk, and its trend |
 //! | `manifests` | applies the files in the directory `manifests` of a server |
 //! | `rehearsal` | turns the state in a backup into that of a copy |
-//! | `status` | the health of the cluster, for `kontiki status`, the web page and the metrics |
-//! | `notify` | sends findings and heartbeats to the URLs in the settings |
 
 pub mod administration;
 pub mod advertising;
@@ -28,7 +26,7 @@ pub mod client;
 pub mod clock;
 pub mod config;
 pub mod data_dir;
-mod disk_space;
+pub mod disk_space;
 pub mod flag_settings;
 pub mod inventory;
 mod invitation;
@@ -39,14 +37,12 @@ pub mod manifests;
 pub mod node;
 pub mod node_name;
 pub mod node_report;
-pub mod notify;
 pub mod peers;
 pub mod rehearsal;
 pub mod renewal;
 pub mod server_token;
 pub mod servers;
 pub mod skew;
-pub mod status;
 pub mod succession;
 pub mod tokens;
 pub mod transport;

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use folder::{Content, Folder};
 use objects::Writer;
-pub(crate) use plan::FileState;
+pub use plan::FileState;
 use plan::{FileCopy, LABEL, NAMESPACE, ObjectId, Record};
 
 /// The name of the folder in the data directory of a server.
@@ -67,7 +67,7 @@ struct Attempt {
 ///
 /// # Errors
 /// The records cannot be listed.
-pub(crate) async fn manifest_states(client: &Client) -> Result<Vec<FileState>, kube::Error> {
+pub async fn manifest_states(client: &Client) -> Result<Vec<FileState>, kube::Error> {
     Ok(records(client).await?.values().map(Record::state).collect())
 }
 

@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::certificates;
 use disks::Disks;
-pub(crate) use disks::{Disk, DiskState};
+pub use disks::{Disk, DiskState};
 
-pub(crate) const ANNOTATION: &str = "kontiki.local/host-report";
+pub const ANNOTATION: &str = "kontiki.local/host-report";
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 /// The first pause while the report is not stored. The node registers at the same time.
@@ -35,33 +35,33 @@ const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 /// Servers of other versions read this format. They skip the fields and the troubles that they do not know.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct NodeReport {
+pub struct NodeReport {
     /// The version of the writer, as in the status of its node. An agent of a version without reports leaves the last one.
-    pub(crate) version: String,
+    pub version: String,
     /// The disks that need attention.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) disks: BTreeMap<Disk, DiskState>,
+    pub disks: BTreeMap<Disk, DiskState>,
     /// The certificate of an agent that expires first. Servers report theirs themselves.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) certificate: Option<Lifetime>,
+    pub certificate: Option<Lifetime>,
     /// Whether the certificates of an agent cannot be read.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_unreadable_certificates: bool,
+    pub has_unreadable_certificates: bool,
     /// The details by the name of each [`Trouble`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) troubles: BTreeMap<String, String>,
+    pub troubles: BTreeMap<String, String>,
     /// The socket of the container runtime, if it refuses connections.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) dead_runtime: Option<String>,
+    pub dead_runtime: Option<String>,
     /// The components of an agent that keep panicking.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) panics: BTreeSet<String>,
+    pub panics: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Lifetime {
-    pub(crate) renewal: Timestamp,
-    pub(crate) expires: Timestamp,
+pub struct Lifetime {
+    pub renewal: Timestamp,
+    pub expires: Timestamp,
 }
 
 /// Where a node finds the facts for its report.
@@ -81,7 +81,7 @@ pub struct Host {
 
 impl NodeReport {
     /// The troubles that this version knows.
-    pub(crate) fn troubles(&self) -> impl Iterator<Item = (Trouble, &str)> {
+    pub fn troubles(&self) -> impl Iterator<Item = (Trouble, &str)> {
         self.troubles.iter().filter_map(|(name, detail)| {
             Some((serde_json::from_value(name.as_str().into()).ok()?, detail.as_str()))
         })

@@ -4,12 +4,12 @@
 //! the shared authorities and keys (over TLS, never through the log), starts with an empty store and asks the members
 //! to admit it. After a restart it continues as the same member.
 
-pub(crate) mod contacts;
+pub mod contacts;
 pub(crate) mod enrolment;
 mod events;
 pub(crate) mod join;
-pub(crate) mod links;
-pub(crate) mod members;
+pub mod links;
+pub mod members;
 mod moving;
 mod pages;
 mod requests;
@@ -75,8 +75,8 @@ pub struct Peers {
     member: MemberId,
     material: Arc<PeerMaterial>,
     transport: Arc<Grpc>,
-    pub(crate) contacts: Arc<Contacts>,
-    pub(crate) links: Arc<Links>,
+    pub contacts: Arc<Contacts>,
+    pub links: Arc<Links>,
     config: PeersConfig,
     /// For a witness, the members that it asks for admission.
     introduced: Option<Vec<Member>>,

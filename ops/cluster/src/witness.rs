@@ -23,7 +23,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::data_dir;
 use crate::peers::{self, Enrolment, Peers, PeersConfig};
-use crate::status::WitnessChecks;
 use credentials::Credentials;
 pub use supervision::Supervision;
 
@@ -62,6 +61,18 @@ pub struct Witness {
 /// Whether the witness in a folder has its first certificate, and needs no token any more.
 pub fn is_enrolled(dir: &Path) -> bool {
     credentials::exist(dir) || peers::has_joined(dir)
+}
+
+/// How a witness checks itself when a server asks for its health.
+pub trait Checks: Send + Sync + 'static {
+    /// `dir` has the store of the witness.
+    fn new(store: Store, dir: PathBuf, name: String, peers: &Peers) -> Self;
+
+    /// The summary for a server, as JSON.
+    fn summary(&self) -> impl Future<Output = Vec<u8>> + Send;
+
+    /// Takes the samples from which trends are computed. Never returns.
+    fn sample(&self) -> impl Future<Output = ()> + Send;
 }
 
 impl Witness {
@@ -109,13 +120,13 @@ impl Witness {
     ///
     /// # Errors
     /// The socket cannot be used, or the cluster does not admit the witness.
-    pub async fn start(&self, store: &Store, stop: &CancellationToken) -> Result<(), Failure> {
+    pub async fn start<C: Checks>(&self, store: &Store, stop: &CancellationToken) -> Result<(), Failure> {
         self.peers.keep()?;
         if !self.dir.join(VOTED).exists() {
             write_private(&self.dir.join(VOTED), "")?;
         }
         data_dir::note_version(&self.dir);
-        let checks = WitnessChecks::new(store.clone(), self.dir.clone(), self.name.clone(), &self.peers);
+        let checks = C::new(store.clone(), self.dir.clone(), self.name.clone(), &self.peers);
         let answering = answer(store.summaries().requests(), checks, self.credentials.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(answering.boxed()));
         self.peers.serve(store, stop)?;
@@ -165,7 +176,7 @@ fn check_log(dir: &Path, member: MemberId) -> Result<(), Failure> {
 /// A request without a message asks for the health of the witness, and one with a message is a grant of the leader.
 async fn answer(
     requests: tokio::sync::mpsc::Receiver<raft_store::SummaryQuestion>,
-    checks: WitnessChecks,
+    checks: impl Checks,
     credentials: Arc<Mutex<Credentials>>,
 ) {
     let (checks, credentials) = (&checks, &credentials);

@@ -16,7 +16,7 @@ use command::process::run;
 use futures::StreamExt as _;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use kontiki_cluster::status::age;
+use kontiki_health::status::age;
 use serde::Serialize;
 
 use crate::cli::api::{Api, JSON};

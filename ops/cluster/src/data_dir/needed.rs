@@ -14,7 +14,7 @@ const FROM_SERVER: &str =
 
 /// Files that belong together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Needed {
+pub enum Needed {
     Authority,
     PeerAuthority,
     TokenKey,
@@ -26,7 +26,7 @@ pub(crate) enum Needed {
 
 /// A needed file that cannot be used.
 #[derive(Debug)]
-pub(crate) struct Flaw {
+pub struct Flaw {
     needed: Needed,
     path: PathBuf,
     /// What is wrong with its content; `None` if it is missing.
@@ -35,7 +35,7 @@ pub(crate) struct Flaw {
 
 impl Needed {
     /// The paths in the data directory.
-    pub(crate) fn files(self) -> &'static [&'static str] {
+    pub fn files(self) -> &'static [&'static str] {
         match self {
             Self::Authority => &["pki/ca.crt", "pki/ca.key"],
             Self::PeerAuthority => &["pki/peer-ca.crt", "pki/peer-ca.key"],
@@ -50,7 +50,7 @@ impl Needed {
     ///
     /// # Errors
     /// A file exists and cannot be read.
-    pub(crate) fn flaw(self, dir: &Path) -> Result<Option<Flaw>, Failure> {
+    pub fn flaw(self, dir: &Path) -> Result<Option<Flaw>, Failure> {
         let mut contents = Vec::new();
         let flaw = |name: &str, damage| Ok(Some(Flaw { needed: self, path: dir.join(name), damage }));
         for name in self.files() {
@@ -120,11 +120,11 @@ impl Needed {
 
 impl Flaw {
     /// Whether the administrator has given up the file.
-    pub(crate) fn is_given_up(&self) -> bool {
+    pub fn is_given_up(&self) -> bool {
         self.path.with_added_extension(LOST).exists()
     }
 
-    pub(crate) fn is_missing(&self) -> bool {
+    pub fn is_missing(&self) -> bool {
         self.damage.is_none()
     }
 

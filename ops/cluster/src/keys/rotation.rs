@@ -149,7 +149,7 @@ fn carrier(dir: &Path) -> Result<Keyring, Failure> {
 }
 
 /// Whether a new key was offered to the servers, and has not become the current one.
-pub(crate) fn is_offered(view: &View) -> bool {
+pub fn is_offered(view: &View) -> bool {
     Offer::of(view).is_some_and(|(offer, _)| offer.state != "current")
 }
 

@@ -92,11 +92,11 @@ pub(super) struct FileCopy {
 /// A file as `kontiki status` shows it.
 #[derive(Debug, Serialize)]
 pub struct FileState {
-    pub(crate) file: String,
+    pub file: String,
     /// `applied`, `pending`, `failed` or `differs`.
     pub state: &'static str,
-    pub(crate) servers: Vec<String>,
-    pub(crate) objects: usize,
+    pub servers: Vec<String>,
+    pub objects: usize,
     /// What needs attention, each with its fix.
     #[serde(skip)]
     pub findings: Vec<(String, &'static str)>,

@@ -17,7 +17,7 @@ const MEASURE_MAX: Duration = Duration::from_secs(10);
 /// What a node uses a disk for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Disk {
+pub enum Disk {
     Pods,
     Images,
     Volumes,
@@ -25,7 +25,7 @@ pub(crate) enum Disk {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum DiskState {
+pub enum DiskState {
     Full,
     WithoutInodes,
     FillingUp,

@@ -11,10 +11,10 @@ use raft_store::{MemberId, MemberLevel, Store};
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// A server with the time since it last answered.
-pub(crate) type LastContact = (MemberLevel, Option<Duration>);
+pub type LastContact = (MemberLevel, Option<Duration>);
 
 #[derive(Default)]
-pub(crate) struct Contacts {
+pub struct Contacts {
     /// The time of the last answer of each server.
     times: Mutex<BTreeMap<MemberId, Instant>>,
     last: Mutex<Vec<LastContact>>,
@@ -23,7 +23,7 @@ pub(crate) struct Contacts {
 impl Contacts {
     /// Asks all servers of the cluster now. Returns their answers, each with the time since the server last answered;
     /// `None` if it has not answered since this process started.
-    pub(crate) async fn ask(&self, store: &Store) -> Vec<LastContact> {
+    pub async fn ask(&self, store: &Store) -> Vec<LastContact> {
         let answers = store.member_levels().await;
         let now = Instant::now();
         let mut last = self.times.lock().unwrap_or_else(PoisonError::into_inner);
@@ -42,12 +42,12 @@ impl Contacts {
     }
 
     /// When a server last answered.
-    pub(crate) fn answered(&self, member: MemberId) -> Option<Instant> {
+    pub fn answered(&self, member: MemberId) -> Option<Instant> {
         self.times.lock().unwrap_or_else(PoisonError::into_inner).get(&member).copied()
     }
 
     /// The result of the last [`Self::ask`].
-    pub(crate) fn last(&self) -> Vec<LastContact> {
+    pub fn last(&self) -> Vec<LastContact> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

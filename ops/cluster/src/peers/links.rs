@@ -32,20 +32,20 @@ const SUMMARY_WAIT_MAX: Duration = Duration::from_secs(6);
 /// The way from one server to another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Link {
+pub struct Link {
     /// The number of the other server.
-    pub(crate) to: String,
-    pub(crate) round_trip_ms: Option<u64>,
-    pub(crate) loss_percent: Option<u64>,
+    pub to: String,
+    pub round_trip_ms: Option<u64>,
+    pub loss_percent: Option<u64>,
     /// How far the clock of the other server is ahead.
-    pub(crate) skew_ms: Option<i64>,
+    pub skew_ms: Option<i64>,
     /// Why no probe was answered.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 /// The reason why a server has given no summary.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unreported {
+pub enum Unreported {
     #[error("it sends no report")]
     Silent,
     #[error("its version does not report them")]
@@ -57,7 +57,7 @@ pub(crate) enum Unreported {
 }
 
 /// The connections of this server for probes and summaries.
-pub(crate) struct Links {
+pub struct Links {
     transport: Grpc,
     cluster: String,
     member: MemberId,
@@ -70,7 +70,7 @@ impl Links {
     }
 
     /// Counts the lost packets to the other members. Must be called regularly, because only recent losses count.
-    pub(crate) fn sample(&self, others: &[MemberInfo]) {
+    pub fn sample(&self, others: &[MemberInfo]) {
         self.losses().retain(|address, _| others.iter().any(|other| other.address == *address));
         for other in others {
             self.loss_percent(&other.address);
@@ -78,7 +78,7 @@ impl Links {
     }
 
     /// Measures the link to a member.
-    pub(crate) async fn probe(&self, member: &MemberInfo) -> Link {
+    pub async fn probe(&self, member: &MemberInfo) -> Link {
         let (deadline, mut link) = (Instant::now() + PROBING_MAX, Link::default());
         let (mut times, is_counted) = (Vec::<Duration>::new(), self.loss_percent(&member.address).is_some());
         while times.len() < PROBES_MAX {
@@ -115,7 +115,7 @@ impl Links {
     }
 
     /// Fetches the summary of a member.
-    pub(crate) async fn summary<T: DeserializeOwned>(&self, member: &MemberInfo) -> Result<T, Unreported> {
+    pub async fn summary<T: DeserializeOwned>(&self, member: &MemberInfo) -> Result<T, Unreported> {
         let asking = async {
             timeout(PROBING_MAX, self.call(member, true)).await.ok()?.ok()?;
             timeout(SUMMARY_WAIT_MAX, self.call(member, false)).await.ok()?.ok()

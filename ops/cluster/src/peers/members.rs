@@ -163,7 +163,7 @@ pub(super) async fn page(store: &Store, contacts: &Contacts) -> (u16, String) {
     (200, serde_json::to_string(&membership(store, contacts.ask(store).await)).expect("texts and numbers"))
 }
 
-pub(crate) fn membership(store: &Store, asked: Vec<LastContact>) -> Membership {
+pub fn membership(store: &Store, asked: Vec<LastContact>) -> Membership {
     let (leader, own) = (store.leader(), store.own_member().map(|member| member.id));
     let most = asked.iter().filter_map(|(answer, _)| answer.last_index).max().unwrap_or_default();
     let mut names = names(store);
@@ -187,7 +187,7 @@ pub(crate) fn membership(store: &Store, asked: Vec<LastContact>) -> Membership {
 }
 
 /// The word that selects this server in a command, as [`Membership::handle`] gives it at any server.
-pub(crate) fn own_handle(store: &Store) -> Option<String> {
+pub fn own_handle(store: &Store) -> Option<String> {
     let silent = |member| {
         (
             MemberLevel {

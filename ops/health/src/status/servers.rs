@@ -7,8 +7,8 @@ use super::advice::{RESTART, Server, span};
 use super::catalog::Name;
 use super::finding::Finding;
 use super::summary::Summary;
-use crate::peers::links::{Link, Unreported};
-use crate::peers::{ListedMember, Membership, Role};
+use kontiki_cluster::peers::links::{Link, Unreported};
+use kontiki_cluster::peers::{ListedMember, Membership, Role};
 
 /// A server that lacks more entries of the log is not keeping up.
 const BEHIND_MAX: u64 = 1000;

@@ -12,8 +12,8 @@ use reqwest::Url;
 use runtime::Client;
 
 use super::forms::Encoded;
-use crate::config::cluster::ClusterSettings;
-use crate::config::proxy::variable;
+use kontiki_cluster::config::cluster::ClusterSettings;
+use kontiki_cluster::config::proxy::variable;
 
 const REQUEST_MAX: Duration = Duration::from_secs(10);
 const ALERTS: &str = "/api/v2/alerts";
@@ -136,7 +136,7 @@ impl Destination {
         });
         let builder = reqwest::Client::builder().redirect(redirects).referer(false).no_proxy();
         let mut builder =
-            builder.timeout(REQUEST_MAX).user_agent(format!("kontiki/{}", crate::skew::VERSION));
+            builder.timeout(REQUEST_MAX).user_agent(format!("kontiki/{}", kontiki_cluster::skew::VERSION));
         let is_plain = self.url.scheme() == "http";
         let name = if is_plain { "HTTP_PROXY" } else { "HTTPS_PROXY" };
         let proxy = variable(name);

@@ -8,8 +8,8 @@ use values::metrics::{Text, label};
 
 use super::catalog::{Health, Severity};
 use super::finding::Finding;
-use crate::certificates::CertificateInfo;
-use crate::peers::{ListedMember, Membership, Role};
+use kontiki_cluster::certificates::CertificateInfo;
+use kontiki_cluster::peers::{ListedMember, Membership, Role};
 
 /// Number of subjects of one name that get a series. Users choose the names of objects.
 const SUBJECTS_MAX: usize = 20;

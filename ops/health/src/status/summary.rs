@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::disks::Disk;
 use super::finding::Finding;
-use crate::peers::links::Link;
+use kontiki_cluster::peers::links::Link;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

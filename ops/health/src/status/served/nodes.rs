@@ -7,10 +7,10 @@ use netproxy::views::{Object, text};
 
 use super::outcome::{About, GRACE, Outcome, UnhealthyObject, incomplete, named, quoted, word};
 use super::sources::{Gap, Renewal, Sources, condition, has_lasted, is_ready, is_simulated, said};
-use crate::clock;
-use crate::node_report::{ANNOTATION, Disk, DiskState, Lifetime, NodeReport};
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
+use kontiki_cluster::clock;
+use kontiki_cluster::node_report::{ANNOTATION, Disk, DiskState, Lifetime, NodeReport};
 
 /// Three missed renewals. The node becomes NotReady 20 seconds later.
 pub(super) const SILENCE_MAX: SignedDuration = SignedDuration::from_secs(30);

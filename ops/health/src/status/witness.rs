@@ -15,14 +15,15 @@ use super::own::{CHECK_MAX, CONTACT_MAX, confirmed};
 use super::storage::{self, Storage};
 use super::summary::Summary;
 use super::{disks, keys};
-use crate::certificates;
-use crate::disk_space::SAMPLE_EVERY;
-use crate::peers::Peers;
-use crate::peers::links::Links;
-use crate::peers::members::own_handle;
+use kontiki_cluster::certificates;
+use kontiki_cluster::disk_space::SAMPLE_EVERY;
+use kontiki_cluster::peers::Peers;
+use kontiki_cluster::peers::links::Links;
+use kontiki_cluster::peers::members::own_handle;
+use kontiki_cluster::witness::Checks;
 
 /// The checks of this witness, and what they remember.
-pub(crate) struct WitnessChecks {
+pub struct WitnessChecks {
     store: Store,
     dir: PathBuf,
     name: String,
@@ -30,13 +31,12 @@ pub(crate) struct WitnessChecks {
     storage: Storage,
 }
 
-impl WitnessChecks {
-    pub(crate) fn new(store: Store, dir: PathBuf, name: String, peers: &Peers) -> Self {
+impl Checks for WitnessChecks {
+    fn new(store: Store, dir: PathBuf, name: String, peers: &Peers) -> Self {
         Self { store, dir, name, links: peers.links.clone(), storage: Storage::default() }
     }
 
-    /// The summary for a server, as JSON.
-    pub(crate) async fn summary(&self) -> Vec<u8> {
+    async fn summary(&self) -> Vec<u8> {
         let witness = &Server::witness(own_handle(&self.store).unwrap_or_else(|| self.name.clone()));
         let others = self.others();
         let (links, (disk, mut findings), (certificate_expires, of_files)) = tokio::join!(
@@ -51,8 +51,7 @@ impl WitnessChecks {
         serde_json::to_vec(&summary).unwrap_or_default()
     }
 
-    /// Takes the samples from which trends are computed. Never returns.
-    pub(crate) async fn sample(&self) {
+    async fn sample(&self) {
         loop {
             self.links.sample(&self.others());
             // A failure is reported when the status is asked for.
@@ -60,7 +59,9 @@ impl WitnessChecks {
             tokio::time::sleep(SAMPLE_EVERY).await;
         }
     }
+}
 
+impl WitnessChecks {
     fn others(&self) -> Vec<MemberInfo> {
         let own = self.store.own_member().map(|own| own.id);
         self.store.members().into_iter().filter(|member| Some(member.id) != own).collect()

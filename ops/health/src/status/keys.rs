@@ -11,11 +11,11 @@ use raft_store::View;
 use super::advice::{RENEW, RESTART, Server, quoted};
 use super::catalog::Name;
 use super::finding::Finding;
-use crate::certificates::CertificateInfo;
-use crate::data_dir::needed::Needed;
-use crate::keys::file::{self, KeyFile};
-use crate::keys::rotation;
-use crate::keys::signing::Subject;
+use kontiki_cluster::certificates::CertificateInfo;
+use kontiki_cluster::data_dir::needed::Needed;
+use kontiki_cluster::keys::file::{self, KeyFile};
+use kontiki_cluster::keys::rotation;
+use kontiki_cluster::keys::signing::Subject;
 
 /// A server looks every ten seconds whether a certificate is due.
 const RENEWAL_DELAY_MAX: SignedDuration = SignedDuration::from_mins(5);
@@ -66,7 +66,8 @@ pub(super) fn of_files(server: &Server, dir: &Path) -> Vec<Finding> {
     {
         match needed.flaw(dir) {
             // The first start generates this key while the server already answers.
-            Ok(Some(_)) if needed == Needed::TokenKey && dir.join(crate::inventory::FOUNDING).exists() => {}
+            Ok(Some(_))
+                if needed == Needed::TokenKey && dir.join(kontiki_cluster::inventory::FOUNDING).exists() => {}
             Ok(Some(flaw)) => {
                 let what = format!("{server} would not start again: {}", flaw.failure(dir).summary());
                 let fix = "copy the file from another server, or from the exported keys; see docs/operate/damaged-files.md";

@@ -11,9 +11,9 @@ use super::served::Inspection;
 use super::servers::Servers;
 use super::summary::Summary;
 use super::{backups, content};
-use crate::certificates::CertificateInfo;
-use crate::manifests::FileState;
-use crate::peers::ListedMember;
+use kontiki_cluster::certificates::CertificateInfo;
+use kontiki_cluster::manifests::FileState;
+use kontiki_cluster::peers::ListedMember;
 
 /// What one server knows about its cluster. A server of `kontiki dev` has no members.
 #[derive(Default)]
@@ -177,8 +177,8 @@ impl Facts {
 mod tests {
     use super::super::served::Workers;
     use super::*;
-    use crate::peers::Membership;
-    use crate::peers::links::Unreported;
+    use kontiki_cluster::peers::Membership;
+    use kontiki_cluster::peers::links::Unreported;
 
     #[test]
     fn what_was_not_checked_is_not_healthy() {

@@ -37,4 +37,4 @@ pub use finding::Finding;
 pub use own::ServerParts;
 pub use report::Reporter;
 pub use served::age;
-pub(crate) use witness::WitnessChecks;
+pub use witness::WitnessChecks;

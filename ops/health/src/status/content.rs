@@ -10,7 +10,7 @@ use raft_store::{Key, Origin};
 use super::advice::{arguments, subject};
 use super::catalog::Name;
 use super::finding::Finding;
-use crate::manifests::FileState;
+use kontiki_cluster::manifests::FileState;
 
 /// Number of changes that are looked at, and their greatest age.
 const CHANGES_MAX: usize = 5000;

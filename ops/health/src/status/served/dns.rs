@@ -6,10 +6,10 @@ use runtime::Key;
 
 use super::outcome::{About, Outcome, named, quoted};
 use super::sources::{CONFIG_MAPS, Gap, Sources};
-use crate::config::cluster::{self, ClusterSettings};
-use crate::joining::CONFIG_MAP;
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
+use kontiki_cluster::config::cluster::{self, ClusterSettings};
+use kontiki_cluster::joining::CONFIG_MAP;
 
 const FIX: &str = "see docs/operate/dns.md";
 

@@ -19,9 +19,9 @@ use raft_store::{Interest, Store, View};
 use runtime::Client;
 use tokio::time::Instant;
 
-use crate::config::cluster::ClusterSettings;
 use crate::status::{Finding, Health, Name, Reporter, Severity};
 use destination::Destination;
+use kontiki_cluster::config::cluster::ClusterSettings;
 use ledger::Ledger;
 use plan::{Alert, Id, Message, Round, Tracker};
 

@@ -25,12 +25,12 @@ use super::served::{Circumstances, Inspector};
 use super::servers::{Servers, wrong_clocks};
 use super::summary::Summary;
 use super::{content, metrics};
-use crate::disk_space::SAMPLE_EVERY;
-use crate::manifests::manifest_states;
-use crate::peers::contacts::{Contacts, LastContact};
-use crate::peers::links::Unreported;
-use crate::peers::members::membership;
-use crate::peers::{Peers, StatusPage};
+use kontiki_cluster::disk_space::SAMPLE_EVERY;
+use kontiki_cluster::manifests::manifest_states;
+use kontiki_cluster::peers::contacts::{Contacts, LastContact};
+use kontiki_cluster::peers::links::Unreported;
+use kontiki_cluster::peers::members::membership;
+use kontiki_cluster::peers::{Peers, StatusPage};
 
 /// A server that joins gives up after this time.
 const LEARNING_MAX: Duration = Duration::from_secs(60);
@@ -282,9 +282,9 @@ fn copy_of(store: &Store) -> Option<String> {
 
 impl apiserver::Host for Reporter {
     fn status(&self, client: apiserver::Local) -> BoxFuture<'_, Value> {
-        Box::pin(
-            async move { self.evaluated(crate::client::unfenced(client), Duration::ZERO).await.json.clone() },
-        )
+        Box::pin(async move {
+            self.evaluated(kontiki_cluster::client::unfenced(client), Duration::ZERO).await.json.clone()
+        })
     }
 
     /// Serves the last evaluation, and asks for the next one.

@@ -22,9 +22,9 @@ use super::finding::Finding;
 use super::storage::{self, Storage};
 use super::summary::Summary;
 use super::{keys, process};
-use crate::certificates::{self, CertificateInfo};
-use crate::peers::links::{Link, Links};
-use crate::peers::members::own_handle;
+use kontiki_cluster::certificates::{self, CertificateInfo};
+use kontiki_cluster::peers::links::{Link, Links};
+use kontiki_cluster::peers::members::own_handle;
 
 /// How long each check may take. The server that has asked waits twice as long.
 pub(super) const CHECK_MAX: Duration = Duration::from_millis(2800);
@@ -250,7 +250,8 @@ impl OwnChecks {
         );
         let late = format!("no result within {CHECK_MAX:?}");
         let mut found = files.unwrap_or_else(|| vec![server.unchecked("the files", &late)]);
-        let is_explained = found.iter().any(|finding| finding.what.contains(crate::keys::file::NAME));
+        let is_explained =
+            found.iter().any(|finding| finding.what.contains(kontiki_cluster::keys::file::NAME));
         match key_file {
             Some(finding) => found.extend(finding.filter(|_| !is_explained)),
             None => found.push(server.unchecked("the encryption keys and their KMS provider", &late)),

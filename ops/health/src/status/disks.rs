@@ -13,7 +13,7 @@ use super::advice::{Server, quoted, span};
 use super::cached::{Cached, on_thread};
 use super::catalog::Name;
 use super::finding::Finding;
-use crate::disk_space::{Trend, lacks_bytes, lacks_inodes};
+use kontiki_cluster::disk_space::{Trend, lacks_bytes, lacks_inodes};
 
 /// The uses of a disk.
 pub(super) const DATA: &str = "data";
