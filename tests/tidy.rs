@@ -38,7 +38,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log. Only
 /// the binary depends on `ops/local` and `ops/migrate`, and no component depends on a crate in `ops/`.
-const EDGES: [(&str, &[&str]); 44] = [
+const EDGES: [(&str, &[&str]); 45] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),

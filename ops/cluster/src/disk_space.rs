@@ -47,10 +47,12 @@ impl Trend {
     }
 }
 
+/// Whether a disk is short of space.
 pub fn lacks_bytes(free: u64, total: u64) -> bool {
     free < AMPLE_BYTES && is_below(free, total, FREE_PERCENT_MIN)
 }
 
+/// Whether a disk is short of inodes.
 pub fn lacks_inodes(free: u64, total: u64) -> bool {
     is_below(free, total, FREE_INODES_PERCENT_MIN)
 }

@@ -19,6 +19,7 @@ use crate::peers::{FOUNDER, MEMBER};
 use crate::{clock, joining};
 
 const IDENTITY: &str = "identity.json";
+/// The file that exists during the first start of a server.
 pub const FOUNDING: &str = "founding";
 
 /// The settings of this start of a server that concern its data directory.

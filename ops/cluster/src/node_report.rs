@@ -21,6 +21,7 @@ use crate::certificates;
 use disks::Disks;
 pub use disks::{Disk, DiskState};
 
+/// The annotation of a Node with its [`NodeReport`].
 pub const ANNOTATION: &str = "kontiki.local/host-report";
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
@@ -58,9 +59,12 @@ pub struct NodeReport {
     pub panics: BTreeSet<String>,
 }
 
+/// The dates of a certificate.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Lifetime {
+    /// When it is due to be renewed.
     pub renewal: Timestamp,
+    /// When it ends.
     pub expires: Timestamp,
 }
 

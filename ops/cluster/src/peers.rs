@@ -75,7 +75,9 @@ pub struct Peers {
     member: MemberId,
     material: Arc<PeerMaterial>,
     transport: Arc<Grpc>,
+    /// When the other servers have last answered.
     pub contacts: Arc<Contacts>,
+    /// Measures the connections to them.
     pub links: Arc<Links>,
     config: PeersConfig,
     /// For a witness, the members that it asks for admission.

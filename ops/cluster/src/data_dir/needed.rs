@@ -15,10 +15,15 @@ const FROM_SERVER: &str =
 /// Files that belong together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needed {
+    /// The CA of the cluster.
     Authority,
+    /// The CA with which servers accept each other.
     PeerAuthority,
+    /// The key that signs the tokens of service accounts.
     TokenKey,
+    /// The keys that encrypt Secrets.
     EncryptionKey,
+    /// The token with which servers join.
     JoinToken,
     /// The key of a worker node.
     HostKey,
@@ -124,6 +129,7 @@ impl Flaw {
         self.path.with_added_extension(LOST).exists()
     }
 
+    /// Whether a file is absent, rather than damaged.
     pub fn is_missing(&self) -> bool {
         self.damage.is_none()
     }
@@ -144,7 +150,7 @@ impl Flaw {
     }
 
     /// The refusal to start. `kubeconfig` is that of the administrator.
-    pub(crate) fn failure(&self, kubeconfig: &Path) -> Failure {
+    pub fn failure(&self, kubeconfig: &Path) -> Failure {
         let (path, purpose) = (self.path.display(), self.needed.purpose());
         let give_up =
             format!("if no copy exists anywhere, let the next start replace it: touch {path}.{LOST}");

@@ -92,11 +92,12 @@ pub(super) struct FileCopy {
 /// A file as `kontiki status` shows it.
 #[derive(Debug, Serialize)]
 pub struct FileState {
+    /// Its name.
     pub file: String,
     /// `applied`, `pending`, `failed` or `differs`.
     pub state: &'static str,
-    pub servers: Vec<String>,
-    pub objects: usize,
+    pub(crate) servers: Vec<String>,
+    pub(crate) objects: usize,
     /// What needs attention, each with its fix.
     #[serde(skip)]
     pub findings: Vec<(String, &'static str)>,

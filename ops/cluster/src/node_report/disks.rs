@@ -18,16 +18,23 @@ const MEASURE_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Disk {
+    /// The files of pods.
     Pods,
+    /// The images of containers.
     Images,
+    /// The built-in volumes.
     Volumes,
 }
 
+/// What is wrong with a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum DiskState {
+    /// It is short of space.
     Full,
+    /// It is short of inodes.
     WithoutInodes,
+    /// It will be full within a day.
     FillingUp,
     /// The disk cannot be measured, or a later version has reported its state.
     #[serde(other)]

@@ -13,6 +13,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// A server with the time since it last answered.
 pub type LastContact = (MemberLevel, Option<Duration>);
 
+/// The last answers of the other members.
 #[derive(Default)]
 pub struct Contacts {
     /// The time of the last answer of each server.

@@ -35,7 +35,9 @@ const SUMMARY_WAIT_MAX: Duration = Duration::from_secs(6);
 pub struct Link {
     /// The number of the other server.
     pub to: String,
+    /// The time of the shortest probe.
     pub round_trip_ms: Option<u64>,
+    /// The share of the recent packets that were lost.
     pub loss_percent: Option<u64>,
     /// How far the clock of the other server is ahead.
     pub skew_ms: Option<i64>,
@@ -46,12 +48,16 @@ pub struct Link {
 /// The reason why a server has given no summary.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreported {
+    /// It does not answer.
     #[error("it sends no report")]
     Silent,
+    /// Its version has no reports.
     #[error("its version does not report them")]
     EarlierVersion,
+    /// It starts or stops.
     #[error("it is starting or stopping")]
     NotRunning,
+    /// Its answer cannot be decoded.
     #[error("its report cannot be read: {0}")]
     Unreadable(String),
 }

@@ -163,6 +163,7 @@ pub(super) async fn page(store: &Store, contacts: &Contacts) -> (u16, String) {
     (200, serde_json::to_string(&membership(store, contacts.ask(store).await)).expect("texts and numbers"))
 }
 
+/// The members of the cluster, with what they have answered.
 pub fn membership(store: &Store, asked: Vec<LastContact>) -> Membership {
     let (leader, own) = (store.leader(), store.own_member().map(|member| member.id));
     let most = asked.iter().filter_map(|(answer, _)| answer.last_index).max().unwrap_or_default();

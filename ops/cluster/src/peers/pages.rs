@@ -101,8 +101,9 @@ impl Pages {
             };
         }
         let answer = self.content(page, query).await;
-        if page == Page::Join && answer.0 == 200 {
-            tracing::info!(from, token = %JOIN_USER, "sent the keys of the cluster to a server that joins");
+        if page == Page::Join && answer.0 == 200 && query != join::WITHOUT_KEYS {
+            // A member of an earlier version also asks for them when it has lost its leader.
+            tracing::info!(from, token = %JOIN_USER, "sent the keys of the cluster to a client with the join token");
         }
         (answer, Some(UserInfo::authenticated(JOIN_USER, &[])))
     }
@@ -112,7 +113,7 @@ impl Pages {
         match page {
             Page::Backups => requests::backups(query, self.backups.clone(), self.dir.clone()).await,
             Page::Keys => requests::keys(query, self.keys.clone()).await,
-            Page::Join => join::page(&self.dir, store),
+            Page::Join => join::page(&self.dir, store, query),
             Page::Witness => enrolment::page(&self.dir, store, query),
             Page::Members => members::page(store, &self.contacts).await,
             Page::Status => match (self.status)().await {
@@ -141,7 +142,7 @@ impl Pages {
         peer: Option<IpAddr>,
     ) -> PageResponse {
         // Only an answer with the keys or the certificate counts as a use.
-        let content = match self.content(page, query).await {
+        let content = match self.content(page, if page == Page::Join { "" } else { query }).await {
             (200, content) => content,
             (503, _) => return ((503, "not ready yet\n".to_owned()), None),
             refusal => return (refusal, None),
