@@ -134,6 +134,10 @@ async fn remove(members: &Members, leaving: &ListedMember) -> Result<(), Failure
     // The asked server may be the one that has left.
     let after =
         Membership { members: before.members.iter().filter(|one| one.id != leaving.id).cloned().collect() };
+    if after.voters() == 2 {
+        let fix = "join a third server or a witness; to get a token: kontiki token create --role server";
+        tracing::warn!(fix, "two voters are left, and the cluster stops if either of them fails");
+    }
     answer(&format!(
         "removed {} {} at {}; {} voting servers{} remain, of which {} may fail",
         leaving.noun(),

@@ -7,6 +7,8 @@ pub(crate) mod counted;
 pub(crate) mod servers;
 mod serving;
 
+pub use self::servers::had_three_voters;
+
 use std::path::Path;
 use std::time::Duration;
 

@@ -10,6 +10,8 @@ use k8s::k8s_openapi::api::core::v1::{ConfigMap, Endpoints};
 use raft_store::Store;
 use runtime::{Client, Event, PatchKind, Resource, Source, Watch, failure};
 
+/// The annotation of the ConfigMap from the time of three voters until there is only one. Two are then an unfinished repair.
+const HAD_THREE: &str = "kontiki.local/had-three-voters";
 const NAMESPACE: &str = "kube-system";
 /// Pause after a write has failed.
 const RETRY: Duration = Duration::from_secs(1);
@@ -32,7 +34,14 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
         let members =
             store.term().map(|_| store.members().iter().map(|member| member.id.to_string()).collect());
         let changes = changes(stored.as_ref().and_then(|stored| stored.data.as_ref()), &own, members);
-        let failed = write(&client, stored.as_ref(), changes).await.err();
+        let had_three = had_three_voters(&store);
+        let mark = match store.members().iter().filter(|member| member.is_voter).count() {
+            _ if store.term().is_none() => None,
+            1 if had_three => Some(Value::Null),
+            3.. if !had_three => Some(json!("true")),
+            _ => None,
+        };
+        let failed = write(&client, stored.as_ref(), changes, mark).await.err();
         if let Some(error) = failed.as_ref().filter(|error| !has_failed && !failure::is_already_exists(error))
         {
             tracing::warn!(%error, "cannot publish the names of this server, retrying");
@@ -45,6 +54,14 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
             () = tokio::time::sleep(RETRY), if has_failed => {}
         }
     }
+}
+
+/// Whether the cluster has had three voters since it last had only one.
+pub fn had_three_voters(store: &Store) -> bool {
+    let view = store.view();
+    let stored = view.find("configmaps", NAMESPACE, SERVERS);
+    let stored = stored.and_then(|entry| serde_json::from_slice::<Value>(&entry.object.bytes.read()).ok());
+    stored.is_some_and(|stored| stored["metadata"]["annotations"][HAD_THREE].is_string())
 }
 
 /// The names and addresses of all servers. Those of an older version publish only their address, as an endpoint.
@@ -85,12 +102,20 @@ fn changes(
     changes
 }
 
-async fn write(client: &Client, stored: Option<&ConfigMap>, data: Map) -> Result<(), kube::Error> {
+/// `mark` is a new value of [`HAD_THREE`].
+async fn write(
+    client: &Client,
+    stored: Option<&ConfigMap>,
+    data: Map,
+    mark: Option<Value>,
+) -> Result<(), kube::Error> {
     let resource = Resource::of::<ConfigMap>();
     let written = match stored {
-        _ if data.is_empty() => return Ok(()),
+        _ if data.is_empty() && mark.is_none() => return Ok(()),
         Some(_) => {
-            client.patch(&resource, (NAMESPACE, SERVERS, ""), PatchKind::Merge, &json!({"data": data}))
+            let annotations = Map::from_iter(mark.map(|mark| (HAD_THREE.to_owned(), mark)));
+            let patch = json!({"metadata": {"annotations": annotations}, "data": data});
+            client.patch(&resource, (NAMESPACE, SERVERS, ""), PatchKind::Merge, &patch)
         }
         None => client.create(
             &resource,

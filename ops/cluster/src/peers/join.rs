@@ -19,6 +19,8 @@ use crate::clock;
 use crate::skew::{self, JoiningRole, VERSION};
 
 pub(super) const PATH: &str = "/kontiki/v1/join";
+/// The query of a member that needs only the other members. Servers of earlier versions ignore it.
+pub(super) const WITHOUT_KEYS: &str = "keys=false";
 /// The certificate that identifies the cluster to its servers.
 const PEER_AUTHORITY: &str = "pki/peer-ca.crt";
 /// The files that all servers share, relative to a server's data directory. They grant full control of the cluster.
@@ -94,7 +96,7 @@ impl Join {
         if dir.join("pki/ca.crt").exists() {
             return self.check_belongs(dir);
         }
-        let bundle = fetch(&self.client).await?;
+        let bundle = fetch(&self.client, "").await?;
         clock::check(self.server()).await?;
         skew::check(JoiningRole::Server, self.server(), &bundle.version)?;
         let optional = [SETTINGS].into_iter().chain(ROTATED).filter(|name| bundle.files.contains_key(*name));
@@ -162,24 +164,28 @@ impl Join {
         let own =
             std::fs::read_to_string(dir.join("join-token")).ok().and_then(|text| JoinToken::parse(&text));
         if let Some(own) = own.filter(|own| own != self.client.token()) {
-            match fetch(&self.client.with(own)).await {
+            match fetch(&self.client.with(own), WITHOUT_KEYS).await {
                 Err(failure) if failure.code() == Code::Permission as u8 => {}
                 answer => return answer,
             }
         }
-        fetch(&self.client).await
+        fetch(&self.client, WITHOUT_KEYS).await
     }
 }
 
-async fn fetch(client: &TokenClient) -> Result<Bundle, Failure> {
-    let body = client.ask(&Method::POST, PATH, ANSWER_MAX).await?;
+async fn fetch(client: &TokenClient, query: &str) -> Result<Bundle, Failure> {
+    let path = if query.is_empty() { PATH.to_owned() } else { format!("{PATH}?{query}") };
+    let body = client.ask(&Method::POST, &path, ANSWER_MAX).await?;
     serde_json::from_slice(&body).step("cannot read the answer of the server")
 }
 
 /// Answers with the shared files, for a client that has presented the join token.
-pub(super) fn page(dir: &Path, store: &Store) -> (u16, String) {
+pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
     match bundle(dir, store) {
-        Ok(bundle) => (200, serde_json::to_string(&bundle).expect("texts and numbers")),
+        Ok(mut bundle) => {
+            bundle.files.retain(|name, _| query != WITHOUT_KEYS || name == PEER_AUTHORITY);
+            (200, serde_json::to_string(&bundle).expect("texts and numbers"))
+        }
         // The key for service account tokens is created while the server starts.
         Err(error) => (503, format!("not ready yet: {error}\n")),
     }
