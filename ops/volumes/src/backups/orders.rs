@@ -286,6 +286,12 @@ async fn record(
     outcome: &Outcome,
 ) {
     let own = context.own();
+    // The files are saved, but may lack the dump that a restore needs. Nodes of all versions begin the warning like this.
+    let is_of_hook = |warning: &&String| {
+        ["the pre hook of", "the post hook of"].iter().any(|start| warning.starts_with(start))
+    };
+    let of_hook = outcome.warnings.iter().find(is_of_hook);
+    let of_hook = of_hook.map(|warning| status::shortened(&format!("the files are saved, but {warning}")));
     for (volume, snapshot) in group.iter().zip(&outcome.snapshots) {
         let last = Completed {
             time: snapshot.time,
@@ -302,7 +308,8 @@ async fn record(
             pause_ms = last.pause_ms,
             "backed up a volume"
         );
-        let failure = volume.bound_claim(&context.state()).and_then(|claim| coverage::mistake(&claim));
+        let mistake = || volume.bound_claim(&context.state()).and_then(|claim| coverage::mistake(&claim));
+        let failure = of_hook.clone().or_else(mistake);
         status::write(context, volume, &|_| Status {
             last: Some(last.clone()),
             failure: failure.clone(),
