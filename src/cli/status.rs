@@ -14,7 +14,9 @@ use serde::Deserialize as _;
 use super::member::{self, Connection, Output};
 use super::table;
 
-const FINDINGS_SHOWN_MAX: usize = 20;
+const INCIDENTS_SHOWN_MAX: usize = 20;
+/// Further symptoms of one cause are only counted.
+const SYMPTOMS_SHOWN_MAX: usize = 10;
 /// The commands in advice that find their cluster as this one does, and those that only know kubeconfigs.
 const OF_OPERATORS: [&str; 8] = [
     "kontiki member ",
@@ -135,19 +137,38 @@ fn page(status: &Value) -> Result<String, Failure> {
         lines.push(format!("\n{}", member::table(&servers)));
     }
     let findings = items(&status["findings"]);
-    for finding in findings.iter().take(FINDINGS_SHOWN_MAX) {
-        // Messages contain what users wrote, which must not control the terminal.
-        let [name, severity, what, fix] =
-            ["name", "severity", "what", "fix"].map(|field| line(text(&finding[field])));
-        // Earlier versions name no findings.
-        let head = if name.is_empty() { String::new() } else { format!("{severity} {name}: ") };
-        lines.push(format!("\n{head}{what}\n  next  {fix}"));
-    }
-    lines.extend(
-        (findings.len() > FINDINGS_SHOWN_MAX)
-            .then(|| format!("\n-o json shows all {} findings", findings.len())),
-    );
+    let incidents = Vec::from_iter(findings.chunk_by(|_, next| !next["cause"].is_null()));
+    lines.extend(incidents.iter().take(INCIDENTS_SHOWN_MAX).map(|findings| incident(findings)));
+    let is_cut = incidents.len() > INCIDENTS_SHOWN_MAX;
+    lines.extend(is_cut.then(|| format!("\n-o json shows all {} findings", findings.len())));
     Ok(lines.join("\n"))
+}
+
+/// A finding, its symptoms, and the next step.
+fn incident(findings: &[Value]) -> String {
+    // Messages contain what users wrote, which must not control the terminal.
+    let field = |finding: &Value, name: &str| line(text(&finding[name]));
+    let head = |finding: &Value| match field(finding, "name") {
+        // Earlier versions name no findings.
+        name if name.is_empty() => field(finding, "what"),
+        name => format!("{} {name}: {}", field(finding, "severity"), field(finding, "what")),
+    };
+    let (cause, symptoms) = findings.split_first().expect("a chunk is not empty");
+    let has_next_step = |symptom: &&Value| symptom["cause"]["hasNextStep"] == true;
+    let (mut lines, mut others) = (vec![format!("\n{}", head(cause))], 0);
+    for (number, symptom) in symptoms.iter().enumerate() {
+        match number < SYMPTOMS_SHOWN_MAX || symptom["name"] == Name::VolumeLost.as_str() {
+            true => lines.push(format!("  {}", head(symptom))),
+            false => others += 1,
+        }
+    }
+    lines.extend((others > 0).then(|| format!("  and {others} more; -o json shows them")));
+    let mut steps =
+        Vec::from_iter(symptoms.iter().filter(has_next_step).map(|symptom| field(symptom, "fix")));
+    steps.dedup();
+    steps.extend(steps.is_empty().then(|| field(cause, "fix")));
+    lines.extend(steps.iter().map(|step| format!("  next  {step}")));
+    lines.join("\n")
 }
 
 fn summary(status: &Value) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! Sends new and resolved findings to the URL in the setting `notify-url`, and calls `heartbeat-url` while the cluster is healthy.
+//! Sends new and resolved findings to the URL in the setting `notify-url`, and calls `heartbeat-url` while the cluster itself is healthy.
 //!
 //! The leader sends. Without a leader, the first of the servers that reach each other sends the critical findings.
 
@@ -74,6 +74,8 @@ struct Memory {
     tracker: Tracker,
     notifications: Attempts,
     heartbeats: Attempts,
+    /// How often the receiver has refused a message that may have been too long.
+    shortenings: u32,
 }
 
 impl Receivers {
@@ -182,8 +184,11 @@ impl Notifier {
             if let Some(receiver) = receivers.notify.as_ref().filter(|_| leads || is_leaderless) {
                 self.notify(receiver, (&findings, now), leads, (memory, ledger)).await;
             }
+            // The heartbeat is the only sign that the cluster lives, so no tenant may be able to stop it.
             let is_well = memory.notifications.failures < FAILURES_REPORTED
-                && findings.iter().all(|finding| finding.health == Health::Healthy || finding.is(OWN));
+                && findings.iter().all(|finding| {
+                    finding.health == Health::Healthy || finding.is(OWN) || finding.is_of_tenants()
+                });
             if let Some(receiver) = receivers.heartbeat.as_ref().filter(|_| leads && is_well)
                 && has_passed(memory.heartbeats.succeeded, receiver.every)
             {
@@ -214,7 +219,7 @@ impl Notifier {
         leads: bool,
         (memory, ledger): (&mut Memory, &mut Ledger),
     ) {
-        let (Memory { tracker, notifications, .. }, began) = (memory, Instant::now());
+        let (Memory { tracker, notifications, shortenings, .. }, began) = (memory, Instant::now());
         let destination = match Destination::of(receiver, &self.client).await {
             Ok(destination) => destination,
             Err(reason) => return notifications.note(NOTIFY, began, Err(reason)),
@@ -228,14 +233,14 @@ impl Notifier {
             Severity::Warning => leads && !finding.is(OWN),
             Severity::Info => leads && receiver.includes_info,
         };
-        let found = findings.iter().filter(is_sent).map(alert).collect();
+        let found = findings.iter().filter(is_sent).flat_map(alerts).collect();
         let is_checked =
             |id: &Id| leads && !findings.iter().any(|finding| finding.hides(&id.name, &id.subject));
         let mut message =
             tracker.plan(&ledger.sent(&self.store.view()), Round { now, found, is_checked: &is_checked });
         if !leads {
             // The leader may have resolved the others since this server was cut off.
-            message.lasting.retain(|sent| findings.iter().any(|finding| alert(finding).id == sent.id));
+            message.lasting.retain(|sent| findings.iter().flat_map(alerts).any(|alert| alert.id == sent.id));
             let own = self.store.own_member().map(|member| member.address.to_string()).unwrap_or_default();
             message.new.iter_mut().for_each(|alert| alert.what += &format!(" (reported by {own})"));
         }
@@ -250,9 +255,14 @@ impl Notifier {
             notifications.failures = 0;
             ledger.add(message).await;
         } else if notifications.may_retry() {
+            forms::shorten(&mut message, destination.format, &cluster, *shortenings);
             let outcome = self.post(&destination, &cluster, &message).await;
-            if outcome.is_ok() {
-                ledger.add(message).await;
+            match &outcome {
+                Ok(()) => ledger.add(message).await,
+                Err(reason) if destination::may_be_too_long(reason) => {
+                    *shortenings = shortenings.saturating_add(1)
+                }
+                Err(_) => {}
             }
             notifications.note(NOTIFY, began, outcome);
         }
@@ -273,8 +283,15 @@ impl Notifier {
     }
 }
 
-fn alert(finding: &Finding) -> Alert {
-    let severity = finding.severity.as_str().to_owned();
-    let id = Id { name: finding.name.clone(), subject: finding.subject.clone(), severity };
-    Alert::new(id, &finding.what, &finding.fix, Timestamp::now())
+/// One alert for each subject, so that a lasting one hides no later one.
+fn alerts(finding: &Finding) -> Vec<Alert> {
+    let alert = |subject: &str, what: &str| {
+        let severity = finding.severity.as_str().to_owned();
+        let id = Id { name: finding.name.clone(), subject: subject.to_owned(), severity };
+        Alert { cause: finding.cause.clone(), ..Alert::new(id, what, &finding.fix, Timestamp::now()) }
+    };
+    match &finding.items[..] {
+        [] => vec![alert(&finding.subject, &finding.what)],
+        items => items.iter().map(|item| alert(&item.subject, &item.what)).collect(),
+    }
 }

@@ -6,6 +6,7 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `catalog`, `finding`, `advice` | the names of findings, and their form |
+//! | `incidents` | puts symptoms behind their cause |
 //! | `report`, `facts`, `metrics`, `cached` | collect the facts, and turn them into the status and the metrics |
 //! | `own`, `witness`, `summary` | run the checks of one server or witness, and carry their results to the others |
 //! | `storage`, `disks`, `backups`, `keys`, `process` | these checks |
@@ -20,6 +21,7 @@ mod content;
 mod disks;
 mod facts;
 mod finding;
+mod incidents;
 mod keys;
 mod metrics;
 mod own;
@@ -33,7 +35,8 @@ mod witness;
 
 pub use advice::{LOG, RECOVER, RENEW, RESTART};
 pub use catalog::{Health, Name, Severity};
-pub use finding::Finding;
+pub(crate) use finding::namespace;
+pub use finding::{Cause, Finding, Item};
 pub use own::ServerParts;
 pub use report::Reporter;
 pub use served::age;

@@ -220,6 +220,11 @@ fn format_of(url: &Url) -> Format {
     }
 }
 
+/// Whether a result of [`Destination::send`] is one with which receivers refuse long messages.
+pub(super) fn may_be_too_long(reason: &str) -> bool {
+    ["400", "413", "422"].iter().any(|code| reason.starts_with(&format!("it answers {code}")))
+}
+
 /// The last cause of an error says most.
 fn causes(error: reqwest::Error) -> String {
     if error.is_timeout() {

@@ -1,17 +1,26 @@
 //! Decides which findings are new for a receiver, and which are resolved. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::status::{Cause, namespace};
+
 /// A finding is sent after it has lasted this long, and resolved after it has been absent as long. A restart of a server is shorter.
 pub(super) const LASTING: Duration = Duration::from_secs(10);
-/// Number of findings with one name that a receiver gets. One alert stands for the others.
-const OF_NAME_MAX: usize = 20;
-/// The subject of that alert.
+/// Number of findings with one name that a receiver gets: of the cluster, of one namespace, and of all together. One alert stands
+/// for the others.
+const OF_CLUSTER_MAX: usize = 20;
+const OF_NAMESPACE_MAX: usize = 10;
+const OF_NAME_MAX: usize = 100;
+/// The subject of that alert begins with this.
 const OTHERS: &str = "others";
+/// It is sent again when it stands for more, but not before this time.
+const OTHERS_PAUSE: Duration = Duration::from_mins(10);
+/// New alerts of one namespace in an hour. Its users could otherwise break and repair things all day.
+const BUDGET: (usize, Duration) = (30, Duration::from_hours(1));
 /// The length of a text. What was sent must fit into one ConfigMap.
 const TEXT_CHARS_MAX: usize = 400;
 
@@ -32,6 +41,14 @@ pub(super) struct Alert {
     #[serde(skip)]
     pub(super) fix: String,
     pub(super) since: Timestamp,
+    #[serde(skip)]
+    pub(super) cause: Option<Cause>,
+    /// Its position in the status.
+    #[serde(skip)]
+    pub(super) position: usize,
+    /// The number of findings that it stands for, if it is that of the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) count: Option<usize>,
 }
 
 pub(super) type Alerts = BTreeMap<Id, Alert>;
@@ -48,10 +65,15 @@ pub(super) struct Round<'a> {
 /// What a receiver is to get.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Message {
+    /// In the order of the status.
     pub(super) new: Vec<Alert>,
     pub(super) resolved: Vec<Alert>,
     /// Those that it has got before, with their present texts.
     pub(super) lasting: Vec<Alert>,
+    /// The number of alerts that did not fit, and wait for the next message.
+    pub(super) postponed: usize,
+    /// The limit for the bytes of the text.
+    pub(super) bytes_max: Option<usize>,
 }
 
 /// What a server remembers between its rounds.
@@ -63,6 +85,8 @@ pub(super) struct Tracker {
     absent: BTreeMap<Id, Duration>,
     /// They stay until they are delivered, also if their finding ends before.
     due: Alerts,
+    /// When the recent alerts of each namespace became due.
+    spent: BTreeMap<String, VecDeque<Duration>>,
 }
 
 impl Alert {
@@ -71,7 +95,7 @@ impl Alert {
             Some((end, _)) => format!("{}…", &text[..end]),
             None => text.to_owned(),
         });
-        Self { id, what, fix, since }
+        Self { id, what, fix, since, cause: None, position: 0, count: None }
     }
 }
 
@@ -80,12 +104,14 @@ impl Message {
         !self.new.is_empty() || !self.resolved.is_empty()
     }
 
-    /// Whether a resolved alert has only changed its severity.
+    /// Whether a resolved alert has only changed its severity, or has become a worse one.
     pub(super) fn continues(&self, Id { name, subject, .. }: &Id) -> bool {
+        let worse = [("NodeSilent", "NodeNotReady"), ("VolumeNearlyFull", "VolumeFull")];
+        let follows = |other: &str| other == name || worse.contains(&(name, other));
         self.new
             .iter()
             .chain(&self.lasting)
-            .any(|alert| alert.id.name == *name && alert.id.subject == *subject)
+            .any(|alert| follows(&alert.id.name) && alert.id.subject == *subject)
     }
 }
 
@@ -93,19 +119,34 @@ impl Tracker {
     /// `sent` are the alerts that the receiver has got from any server.
     pub(super) fn plan(&mut self, sent: &Alerts, round: Round<'_>) -> Message {
         let Round { now, found, is_checked } = round;
-        self.due.retain(|id, _| !sent.contains_key(id));
+        let is_news = |alert: &Alert| sent.get(&alert.id).is_none_or(|known| alert.count > known.count);
+        self.due.retain(|_, alert| is_news(alert));
+        self.spent.retain(|_, times| {
+            while times.pop_front_if(|time| now >= *time + BUDGET.1).is_some() {}
+            !times.is_empty()
+        });
         let found = self.limited(sent, found);
         self.present.retain(|id, _| found.contains_key(id));
         for (id, alert) in &found {
-            let (began, since) = *self.present.entry(id.clone()).or_insert((now, alert.since));
-            if now >= began + LASTING && !sent.contains_key(id) {
-                self.due.insert(id.clone(), Alert { since, ..alert.clone() });
+            let (began, since) = self.present.entry(id.clone()).or_insert((now, alert.since));
+            let wait = if sent.contains_key(id) { OTHERS_PAUSE } else { LASTING };
+            if self.due.contains_key(id) || (now >= *began + wait && is_news(alert)) {
+                let is_first =
+                    self.due.insert(id.clone(), Alert { since: *since, ..alert.clone() }).is_none();
+                *began = now;
+                if let Some(namespace) = namespace(&id.subject).filter(|_| is_first) {
+                    self.spent.entry(namespace.to_owned()).or_default().push_back(now);
+                }
             }
         }
-        let is_absent = |id: &Id| sent.contains_key(id) && !found.contains_key(id) && is_checked(id);
+        // Without a budget, the end of this alert would only prepare the next one.
+        let is_held = |id: &Id| id.subject.starts_with(OTHERS) && !has_budget(&self.spent, &id.subject);
+        let is_absent =
+            |id: &Id| sent.contains_key(id) && !found.contains_key(id) && is_checked(id) && !is_held(id);
         self.absent.retain(|id, _| is_absent(id));
         let mut message = Message { new: self.due.values().cloned().collect(), ..Message::default() };
-        for (id, alert) in sent {
+        message.new.sort_by_key(|alert| alert.position);
+        for (id, alert) in sent.iter().filter(|(id, _)| !self.due.contains_key(id)) {
             if is_absent(id) && now >= *self.absent.entry(id.clone()).or_insert(now) + LASTING {
                 message.resolved.push(alert.clone());
             } else {
@@ -115,30 +156,43 @@ impl Tracker {
         message
     }
 
-    /// Applies the limit for each name. Alerts that the receiver knows keep their places.
+    /// Applies the limits. Alerts that the receiver knows keep their places.
     fn limited(&self, sent: &Alerts, found: Vec<Alert>) -> Alerts {
-        let mut taken = BTreeMap::<String, usize>::new();
-        for id in sent.keys().chain(self.due.keys()).filter(|id| id.subject != OTHERS) {
-            *taken.entry(id.name.clone()).or_default() += 1;
+        let group = |id: &Id| (id.name.clone(), namespace(&id.subject).map(str::to_owned));
+        let (mut of_group, mut of_name) = (BTreeMap::<_, usize>::new(), BTreeMap::<String, usize>::new());
+        for id in sent.keys().chain(self.due.keys()).filter(|id| !id.subject.starts_with(OTHERS)) {
+            *of_group.entry(group(id)).or_default() += 1;
+            *of_name.entry(id.name.clone()).or_default() += 1;
         }
-        let (mut alerts, mut others) = (Alerts::new(), BTreeMap::<Id, (usize, Timestamp)>::new());
-        for alert in found {
-            let is_known = sent.contains_key(&alert.id) || self.due.contains_key(&alert.id);
-            let taken = taken.entry(alert.id.name.clone()).or_default();
-            if is_known || *taken < OF_NAME_MAX {
-                *taken += usize::from(!is_known);
-                alerts.entry(alert.id.clone()).or_insert(alert);
-            } else {
-                others.entry(Id { subject: OTHERS.to_owned(), ..alert.id }).or_insert((0, alert.since)).0 +=
-                    1;
+        let (mut alerts, mut others) = (Alerts::new(), BTreeMap::<Id, Vec<Alert>>::new());
+        for (position, alert) in found.into_iter().enumerate() {
+            let alert = Alert { position, ..alert };
+            let (id, namespace) = (&alert.id, namespace(&alert.id.subject));
+            let is_known = sent.contains_key(id) || self.due.contains_key(id);
+            let (in_group, in_all) =
+                (of_group.entry(group(id)).or_default(), of_name.entry(id.name.clone()).or_default());
+            let has_room = *in_group < if namespace.is_some() { OF_NAMESPACE_MAX } else { OF_CLUSTER_MAX };
+            if is_known || (has_room && *in_all < OF_NAME_MAX && has_budget(&self.spent, &id.subject)) {
+                (*in_group, *in_all) = (*in_group + usize::from(!is_known), *in_all + usize::from(!is_known));
+                alerts.entry(id.clone()).or_insert(alert);
+                continue;
             }
+            let own = namespace.filter(|_| *in_all < OF_NAME_MAX);
+            let subject = own.map_or(OTHERS.to_owned(), |namespace| format!("{OTHERS}/{namespace}/*"));
+            others.entry(Id { subject, ..id.clone() }).or_default().push(alert);
         }
-        for (id, (count, since)) in others {
-            let what = format!("{count} more findings have this name");
-            alerts.insert(id.clone(), Alert::new(id, &what, "kontiki status -o json", since));
+        for (id, all) in others {
+            let subjects = Vec::from_iter(all.iter().map(|alert| alert.id.subject.as_str()));
+            let what = format!("{} more findings have this name: {}", all.len(), subjects.join(", "));
+            let alert = Alert::new(id.clone(), &what, "kontiki status -o json", all[0].since);
+            alerts.insert(id, Alert { count: Some(all.len()), position: all[0].position, ..alert });
         }
         alerts
     }
+}
+
+fn has_budget(spent: &BTreeMap<String, VecDeque<Duration>>, subject: &str) -> bool {
+    namespace(subject).and_then(|namespace| spent.get(namespace)).is_none_or(|times| times.len() < BUDGET.0)
 }
 
 #[cfg(test)]
@@ -203,7 +257,23 @@ mod tests {
         let flood =
             |from: usize| (from..from + 500).map(|number| format!("n{number}")).collect::<Vec<_>>().join(" ");
         let got = play(&[&flood(0), &flood(0), &flood(0), &format!("{} {}", flood(500), flood(0))]);
-        assert_eq!(got[1].matches('+').count(), OF_NAME_MAX + 1);
+        assert_eq!(got[1].matches('+').count(), OF_CLUSTER_MAX + 1);
         assert!(got[1].ends_with("+others") && got[2..] == ["", ""], "{got:?}");
+    }
+
+    #[test]
+    fn a_namespace_hides_neither_another_one_nor_its_own_later_findings() {
+        let lab = |count: usize| Vec::from_iter((0..count).map(|number| format!("c/lab/{number}"))).join(" ");
+        let later = format!("{} c/shop/db", lab(41));
+        let got = play(&[&[&*lab(40); 2][..], &[&*later; 70]].concat());
+        assert_eq!(got[1].matches('+').count(), OF_NAMESPACE_MAX + 1);
+        assert_eq!(got[2..].concat(), "+c/shop/db+others/lab/*");
+    }
+
+    #[test]
+    fn a_namespace_that_keeps_breaking_things_is_heard_less() {
+        let rounds = Vec::from_iter((0..340).map(|round| format!("c/lab/{}", round / 2)));
+        let got = play(&Vec::from_iter(rounds.iter().map(String::as_str))).concat();
+        assert_eq!(got.matches('+').count(), BUDGET.0 + 1);
     }
 }

@@ -21,9 +21,9 @@ pub enum Health {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// A recommendation, or a problem of an application. The cluster stays healthy.
+    /// A recommendation, or a problem of a single pod. The cluster stays healthy.
     Info,
-    /// An operator has to act before the cluster or an application fails.
+    /// An operator has to act: an application is down, data is not protected, or something is about to fail.
     Warning,
     /// Requests fail, or data is at risk.
     Critical,
@@ -90,6 +90,7 @@ catalog! {
         ServerLagging: Warning,
         ServerStaysLearner: Warning,
         TwoVoters: Info,
+        VoterNotReplaced: Warning,
         VersionsDiffer: Info,
         UpgradeUncommitted: Info,
         ClusterIsCopy: Info,
@@ -165,10 +166,10 @@ catalog! {
         NodesNotProbed: Info,
         VolumeLost: Warning,
         VolumeDiskMissing: Warning,
-        LocalVolumeStranded: Info,
+        LocalVolumeStranded: Warning,
         VolumeBackupFailing: Warning,
         VolumeBackupOverdue: Warning,
-        VolumeBackupMissing: Info,
+        VolumeBackupMissing: Warning,
         VolumeBackupOnSameHost: Info,
         VolumeBackupOff: Info,
         VolumeOversized: Info,
@@ -180,6 +181,7 @@ catalog! {
         ClaimLost: Warning,
         ImageLost: Warning,
         ImageHasOneCopy: Warning,
+        WorkloadDown: Warning,
         PodUnschedulable: Info,
         PodGated: Info,
         PodWithoutScheduler: Info,

@@ -10,7 +10,7 @@ use super::finding::{Finding, merged};
 use super::served::Inspection;
 use super::servers::Servers;
 use super::summary::Summary;
-use super::{backups, content};
+use super::{backups, content, incidents};
 use kontiki_cluster::certificates::CertificateInfo;
 use kontiki_cluster::manifests::FileState;
 use kontiki_cluster::peers::ListedMember;
@@ -40,7 +40,7 @@ pub(super) struct Objects {
 
 /// The status of a cluster.
 pub(super) struct Status {
-    /// The worst come first.
+    /// The worst incident comes first.
     pub(super) findings: Vec<Finding>,
     /// The findings with the facts, as `kontiki status -o json` prints them.
     pub(super) json: Value,
@@ -71,6 +71,11 @@ impl Facts {
             && !manifests.is_empty()
         {
             json["manifests"] = json!(manifests);
+        }
+        if let Some(volumes) =
+            self.objects.as_ref().and_then(|objects| objects.inspection.volume_backups.as_ref())
+        {
+            json["volumeBackups"] = json!(volumes);
         }
         if let Some(original) = &self.copy_of {
             json["copyOf"] = json!(original);
@@ -108,7 +113,7 @@ impl Facts {
                 Err(_) => {}
             }
         }
-        merged(found)
+        incidents::arranged(merged(found))
     }
 
     /// Why the asked server cannot serve the API.
@@ -210,6 +215,7 @@ mod tests {
                 workers: has_listed.then(Workers::default),
                 refusal: None,
                 findings: Vec::new(),
+                volume_backups: None,
             };
             let objects = Some(Objects { inspection, manifests: Ok(Vec::new()), writers: Vec::new() });
             let Status { findings, json } =

@@ -30,6 +30,39 @@ pub struct Finding {
     /// The name of the server that is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<String>,
+    /// What a finding without a subject lists. Notifications treat each as a finding of its own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub items: Vec<Item>,
+    /// The finding of which this one is a symptom. In a status, symptoms directly follow their cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
+    /// The subjects whose failure would explain this finding, such as the node of a pod.
+    #[serde(skip)]
+    pub(crate) needs: Vec<String>,
+    /// The subjects that fail because of this finding, such as the pods of a workload.
+    #[serde(skip)]
+    pub(crate) explains: Vec<String>,
+}
+
+/// One of the subjects of a finding.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Item {
+    /// As in [`Finding`].
+    pub subject: String,
+    /// What is wrong with this one.
+    pub what: String,
+}
+
+/// Refers to the first finding of an incident, or to one of its items.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Cause {
+    /// Its name.
+    pub name: String,
+    /// Its subject.
+    pub subject: String,
+    /// Whether the next step of the symptom replaces that of the cause.
+    pub has_next_step: bool,
 }
 
 impl Finding {
@@ -48,6 +81,10 @@ impl Finding {
             what: shortened(what.into()),
             fix: fix.into(),
             server: None,
+            items: Vec::new(),
+            cause: None,
+            needs: Vec::new(),
+            explains: Vec::new(),
         }
     }
 
@@ -64,6 +101,17 @@ impl Finding {
     /// Whether the finding has this name.
     pub fn is(&self, name: Name) -> bool {
         self.name == name.as_str()
+    }
+
+    /// Its own subject, or those of its items.
+    pub(crate) fn subjects(&self) -> impl Iterator<Item = &str> {
+        let own = self.items.is_empty().then_some(self.subject.as_str());
+        own.into_iter().chain(self.items.iter().map(|item| item.subject.as_str()))
+    }
+
+    /// Whether it is only about objects that the users of a namespace can break.
+    pub(crate) fn is_of_tenants(&self) -> bool {
+        self.subjects().all(|subject| namespace(subject).is_some_and(|namespace| namespace != "kube-system"))
     }
 
     /// Whether this finding means that the check behind another one may not have been made. The absence of the other one then
@@ -87,9 +135,30 @@ impl Finding {
                     matches!(other, Some(Name::NodeNotReady | Name::NodeSilent | Name::NodeUnreachable));
                 subject == self.subject && !is_about_contact
             }
+            // The volumes of such a node are neither measured nor backed up.
+            Name::VolumeLost => self.explains.iter().any(|claim| claim == subject),
             _ => false,
         }
     }
+}
+
+/// The namespace in a subject of the form `KIND/NAMESPACE/NAME`. An image for all namespaces has none.
+pub(crate) fn namespace(subject: &str) -> Option<&str> {
+    let mut parts = subject.split('/').skip(1);
+    parts.next().filter(|namespace| parts.next().is_some() && *namespace != "*")
+}
+
+/// Takes one item of each namespace in turn, so that a limit lets no namespace hide another one.
+pub(crate) fn in_turns<T>(items: impl IntoIterator<Item = T>, subject: impl Fn(&T) -> &str) -> Vec<T> {
+    let mut counts = BTreeMap::<String, usize>::new();
+    let numbered = items.into_iter().map(|item| {
+        let count = counts.entry(namespace(subject(&item)).unwrap_or_default().to_owned()).or_default();
+        *count += 1;
+        (*count, item)
+    });
+    let mut numbered = Vec::from_iter(numbered);
+    numbered.sort_by_key(|(turn, _)| *turn);
+    numbered.into_iter().map(|(_, item)| item).collect()
 }
 
 impl Health {

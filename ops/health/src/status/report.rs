@@ -214,6 +214,7 @@ impl Reporter {
             is_uncommitted: !asked.is_empty()
                 && store.feature_level() < FEATURE_LEVEL_MAX
                 && asked.iter().all(is_upgraded),
+            had_three_voters: kontiki_cluster::joining::had_three_voters(store),
             has_leader: objects.is_some() && store.in_contact(CONTACT_MAX),
             late_learners: self.late_learners().iter().map(ToString::to_string).collect(),
             membership: listed,
@@ -251,7 +252,7 @@ impl Reporter {
         };
         let api = runtime::Client::new(client.clone());
         let (inspection, manifests) = tokio::join!(
-            self.0.inspector.inspect(client.clone(), circumstances),
+            self.0.inspector.inspect((client.clone(), store.clone()), circumstances),
             tokio::time::timeout(MANIFESTS_WAIT_MAX, manifest_states(&api))
         );
         let manifests = match manifests {

@@ -3,6 +3,7 @@
 //!
 //! Each check runs as a task of its own. A check that fails or takes too long gives an unknown finding, and hides no other.
 
+mod availability;
 mod certificates;
 mod claims;
 mod definitions;
@@ -27,12 +28,13 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join_all};
 use netproxy::troubles::{self, Trouble};
+use raft_store::Store;
 use serde::{Deserialize, Serialize};
 
 use super::advice::Server;
 use super::catalog::Name;
 use super::finding::Finding;
-use outcome::{Outcome, capped};
+use outcome::{Outcome, VolumeBackups, capped};
 pub use outcome::{UnhealthyObject, age};
 use reach::Probes;
 pub use sources::Circumstances;
@@ -57,12 +59,13 @@ type Checked = Result<Outcome, Gap>;
 
 const NODES: &str = "nodes";
 const RUNNING_PODS: &str = "running-pods";
-const CHECKS: [(&str, Check); 16] = [
+const CHECKS: [(&str, Check); 17] = [
     (NODES, |sources| nodes::check(sources).boxed()),
     ("leases", |sources| nodes::check_leases(sources).boxed()),
     ("pending-pods", |sources| pods::check_pending(sources).boxed()),
     (RUNNING_PODS, |sources| pods::check_running(sources).boxed()),
     ("workloads", |sources| workloads::check(sources).boxed()),
+    ("availability", |sources| availability::check(sources).boxed()),
     ("volumes", |sources| volumes::check(sources).boxed()),
     ("claims", |sources| claims::check(sources).boxed()),
     ("images", |sources| images::check(sources).boxed()),
@@ -90,6 +93,8 @@ pub struct Inspection {
     pub workers: Option<Workers>,
     /// What the API has answered in the place of the nodes.
     pub refusal: Option<String>,
+    /// `None` without built-in volumes that were used.
+    pub volume_backups: Option<VolumeBackups>,
     /// The findings of all checks.
     pub findings: Vec<Finding>,
 }
@@ -122,9 +127,13 @@ struct Finished {
 
 impl Inspector {
     /// Checks the cluster through a client that may read everything.
-    pub fn inspect(&self, client: kube::Client, circumstances: Circumstances) -> BoxFuture<'_, Inspection> {
+    pub fn inspect(
+        &self,
+        (client, store): (kube::Client, Store),
+        circumstances: Circumstances,
+    ) -> BoxFuture<'_, Inspection> {
         Box::pin(async move {
-            let sources = Arc::new(Sources::new(client, circumstances));
+            let sources = Arc::new(Sources::new(client, store, circumstances));
             let results = join_all(CHECKS.iter().map(|(name, check)| self.result(name, *check, &sources)));
             let probing = tokio::time::timeout(WAIT_MAX, reach::check(&sources, &self.probes));
             let (results, probed) = tokio::join!(results, probing);
@@ -209,7 +218,8 @@ fn merged(results: impl Iterator<Item = (&'static str, Checked)>) -> Inspection 
             }
         }
     }
-    let Outcome { findings, nodes, unready_nodes, pending_pods, failing_pods } = all;
+    let Outcome { findings, nodes, unready_nodes, pending_pods, failing_pods, volume_backups } = all;
+    inspection.volume_backups = volume_backups;
     let failing_pods = has_failing.then_some(failing_pods);
     inspection.workers = nodes.map(|nodes| Workers { nodes, unready_nodes, pending_pods, failing_pods });
     inspection.findings = capped(findings);
@@ -227,7 +237,7 @@ mod tests {
         let refused =
             Gap::Refused { resource: "persistentvolumes".to_owned(), code: 500, message: "no".to_owned() };
         let results = [(NODES, Ok(listed)), (RUNNING_PODS, Err(Gap::Late)), ("volumes", Err(refused))];
-        let Inspection { workers, refusal, findings } = merged(results.into_iter());
+        let Inspection { workers, refusal, findings, .. } = merged(results.into_iter());
         let found = Vec::from_iter(findings.iter().map(|finding| (finding.subject.as_str(), finding.health)));
         assert_eq!(found, [("check/running-pods", Health::Unknown), ("check/volumes", Health::Unknown)]);
         assert!(workers.is_some_and(|workers| workers.nodes == 2 && workers.failing_pods.is_none()));

@@ -30,6 +30,8 @@ pub(super) struct Servers {
     pub(super) late_learners: BTreeSet<String>,
     /// Whether all servers support a higher feature level than the cluster uses.
     pub(super) is_uncommitted: bool,
+    /// Whether two voters would be what is left of more.
+    pub(super) had_three_voters: bool,
     /// Whether the asked server has contact with a leader.
     pub(super) has_leader: bool,
 }
@@ -130,7 +132,10 @@ impl Servers {
         });
         if self.is_unreachable(member) {
             let fix = match self.can_write() {
-                true => format!("start or connect it; if it is lost: kontiki member remove {}", server.0),
+                true => format!(
+                    "start or connect it; if it is lost, join another host in its place after: kontiki member remove {}",
+                    server.0
+                ),
                 false => "start it, or repair the network to it".to_owned(),
             };
             let finding = server.finding(Name::ServerUnreachable, format!("{label} is unreachable"), fix);
@@ -207,6 +212,10 @@ impl Servers {
             let what = format!(
                 "the cluster has {members}, and stops if either of them fails; it is less available than one server alone"
             );
+            if self.had_three_voters {
+                let what = "a member was removed and not replaced, so the repair is not finished: two voters are left";
+                found.push(Finding::new(Name::VoterNotReplaced, "", what, fix));
+            }
             found.push(Finding::new(Name::TwoVoters, "", what, fix));
         }
         let versions: BTreeSet<&str> =
@@ -372,6 +381,11 @@ mod tests {
             (all.membership.members[2].role, all.late_learners) = (Role::Learner, ["c".into()].into())
         };
         assert_eq!(names(late), "ServerStaysLearner TwoVoters");
+        let removed = |all: &mut Servers| {
+            all.membership.members.pop();
+            all.had_three_voters = true;
+        };
+        assert!(names(removed).contains("VoterNotReplaced"));
         assert_eq!(names(|all| all.is_uncommitted = true), "UpgradeUncommitted");
         assert_eq!(
             names(|all| drop(all.summaries.insert("b".into(), Err(Unreported::EarlierVersion)))),

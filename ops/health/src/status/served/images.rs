@@ -27,7 +27,12 @@ pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
             _ => (format!("of the namespace {namespace}"), format!("-n {}", word(namespace))),
         };
         let subject = format!("image/{}/{name}", if namespace.is_empty() { "*" } else { namespace });
-        match Vec::from_iter(keepers.iter().filter(|node| ready.contains(node.as_str())))[..] {
+        // A node that is gone may already be missing from the record.
+        let away = nodes.iter().map(|node| &node.metadata.name).filter(|name| !ready.contains(name.as_str()));
+        let own = Vec::from_iter(keepers.iter().filter(|node| !ready.contains(node.as_str())));
+        let needs = if own.is_empty() { away.take(1).collect() } else { own };
+        let needs = needs.into_iter().map(|node| format!("node/{node}")).collect();
+        let found = match Vec::from_iter(keepers.iter().filter(|node| ready.contains(node.as_str())))[..] {
             [] => {
                 let last = named(keepers.iter().cloned())
                     .map(|nodes| format!("; it was on {nodes}"))
@@ -50,7 +55,8 @@ pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
                 Some(Finding::new(Name::ImageHasOneCopy, subject, what, fix))
             }
             _ => None,
-        }
+        };
+        found.map(|finding| Finding { needs, ..finding })
     };
     Ok(Outcome::of(
         maps.iter().filter_map(Record::of).filter(|record| record.orphaned.is_none()).filter_map(finding),

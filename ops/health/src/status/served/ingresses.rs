@@ -9,7 +9,7 @@ use netproxy::views::{Object, items, text};
 use runtime::{Key, Resource};
 
 use super::certificates::{self, Renewer, Use};
-use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, named, quoted};
+use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, listing, named, quoted};
 use super::sources::{Gap, Sources, dated, has_lasted};
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
@@ -121,18 +121,21 @@ fn secrets((ingress, changed): (&Object, Option<Timestamp>), is_served: bool) ->
 }
 
 fn of_protection(compiled: &[Compiled]) -> Vec<Finding> {
-    let names = |is_meant: fn(&Compiled) -> bool| {
-        named(compiled.iter().filter(|one| is_meant(one)).map(|one| one.ingress.to_string()))
+    let items = |is_meant: fn(&Compiled) -> bool| {
+        let meant = compiled.iter().filter(move |one| is_meant(one));
+        meant.map(|one| (format!("ingress/{}", one.ingress), one.ingress.to_string()))
     };
-    let unprotected = names(|one| one.is_unprotected).map(|names| {
-        let what = format!("Ingresses are served without the protection that their annotations ask for: {names}");
-        let fix = "read docs/operate/ingress-annotations.md, then run: kontiki config set ingress-annotations=apply";
-        Finding::new(Name::IngressUnprotected, "", what, fix)
-    });
-    let closed = names(|one| one.is_closed).map(|names| {
-        let what =
-            format!("Ingresses answer 503, because an annotation or a path cannot be applied: {names}");
-        Finding::new(Name::IngressClosed, "", what, "see their events: kubectl describe ingress -A")
-    });
+    let unprotected = listing(
+        Name::IngressUnprotected,
+        "Ingresses are served without the protection that their annotations ask for",
+        items(|one| one.is_unprotected),
+        "read docs/operate/ingress-annotations.md, then run: kontiki config set ingress-annotations=apply",
+    );
+    let closed = listing(
+        Name::IngressClosed,
+        "Ingresses answer 503, because an annotation or a path cannot be applied",
+        items(|one| one.is_closed),
+        "see their events: kubectl describe ingress -A",
+    );
     unprotected.into_iter().chain(closed).collect()
 }

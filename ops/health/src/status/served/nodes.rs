@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use netproxy::troubles::Trouble;
 use netproxy::views::{Object, text};
 
-use super::outcome::{About, GRACE, Outcome, UnhealthyObject, incomplete, named, quoted, word};
+use super::outcome::{About, GRACE, Outcome, UnhealthyObject, incomplete, listing, named, quoted, word};
 use super::sources::{Gap, Renewal, Sources, condition, has_lasted, is_ready, is_simulated, said};
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
@@ -65,16 +65,12 @@ fn judge(nodes: &[Object], now: Timestamp) -> Outcome {
             None => unreported.extend(is_older(REPORT_GRACE).then(|| node.metadata.name.clone())),
         }
     }
-    outcome.findings.extend(named(unreported).map(|nodes| {
-        let what =
-            format!("these nodes do not report their disks, certificates, rules and nameservers: {nodes}");
-        Finding::new(
-            Name::NodeNotReporting,
-            "",
-            what,
-            "install the version of the servers on them; a kubelet never reports",
-        )
-    }));
+    outcome.findings.extend(listing(
+        Name::NodeNotReporting,
+        "these nodes do not report their disks, certificates, rules and nameservers",
+        unreported.into_iter().map(|name| (format!("node/{name}"), name)),
+        "install the version of the servers on them; a kubelet never reports",
+    ));
     outcome
 }
 

@@ -10,7 +10,7 @@ use runtime::Metadata;
 use serde::{Deserialize, Serialize};
 
 use crate::status::catalog::Name;
-use crate::status::finding::Finding;
+use crate::status::finding::{Finding, Item, in_turns};
 
 /// The grace period of a state that has a stated cause, such as a pod that fits no node.
 pub(super) const SHORT_GRACE: SignedDuration = SignedDuration::from_secs(10);
@@ -20,6 +20,8 @@ pub(super) const GRACE: SignedDuration = SignedDuration::from_secs(30);
 const SUBJECTS_MAX: usize = 50;
 /// Items that one finding names.
 pub(super) const NAMED_MAX: usize = 10;
+/// Items that one finding carries for the notifications.
+const ITEMS_MAX: usize = 200;
 const QUOTED_CHARS_MAX: usize = 400;
 
 #[derive(Clone, Default)]
@@ -29,6 +31,16 @@ pub(super) struct Outcome {
     pub(super) unready_nodes: Vec<UnhealthyObject>,
     pub(super) pending_pods: Vec<UnhealthyObject>,
     pub(super) failing_pods: Vec<UnhealthyObject>,
+    pub(super) volume_backups: Option<VolumeBackups>,
+}
+
+/// What the loss of all hosts would cost of the built-in volumes that pods have used.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct VolumeBackups {
+    /// The earliest of their last backups.
+    pub(super) oldest: Option<Timestamp>,
+    /// The number of those without a backup.
+    pub(super) without: usize,
 }
 
 /// A node that is not Ready, or a pod that is pending or keeps failing.
@@ -58,6 +70,7 @@ impl Outcome {
         self.unready_nodes.extend(other.unready_nodes);
         self.pending_pods.extend(other.pending_pods);
         self.failing_pods.extend(other.failing_pods);
+        self.volume_backups = self.volume_backups.take().or(other.volume_backups);
     }
 }
 
@@ -118,15 +131,31 @@ pub(super) fn capped(findings: Vec<Finding>) -> Vec<Finding> {
     }
     let mut kept = Vec::new();
     for (name, subjects) in by_name {
-        let others = subjects.len().saturating_sub(SUBJECTS_MAX);
-        kept.extend(
-            subjects.into_values().take(SUBJECTS_MAX).flat_map(|all| all.into_iter().take(NAMED_MAX)),
-        );
-        let what = format!("{others} more findings with the name {name} are not listed");
-        let rest = Name::of(&name).filter(|_| others > 0);
-        kept.extend(rest.map(|name| Finding::new(name, "", what, "deal with the listed ones first")));
+        let mut subjects = in_turns(subjects.into_values(), |all| &all[0].subject).into_iter();
+        kept.extend(subjects.by_ref().take(SUBJECTS_MAX).flat_map(|all| all.into_iter().take(NAMED_MAX)));
+        let Some(name) = Name::of(&name).filter(|_| subjects.len() > 0) else { continue };
+        let what = format!("{} more findings with the name {} are not listed", subjects.len(), name.as_str());
+        let items = subjects.take(ITEMS_MAX).filter_map(|all| all.into_iter().next());
+        let items = items.map(|Finding { subject, what, .. }| Item { subject, what }).collect();
+        kept.push(Finding { items, ..Finding::new(name, "", what, "deal with the listed ones first") });
     }
     kept
+}
+
+/// One finding that says `STATE: TEXT, TEXT`, given the subject and the text of each item. `None` without items.
+pub(super) fn listing(
+    name: Name,
+    state: &str,
+    items: impl IntoIterator<Item = (String, String)>,
+    fix: impl Into<String>,
+) -> Option<Finding> {
+    let items = in_turns(items, |(subject, _)| subject);
+    let what = format!("{state}: {}", named(items.iter().map(|(_, text)| text.clone()))?);
+    let items = items
+        .into_iter()
+        .take(ITEMS_MAX)
+        .map(|(subject, text)| Item { subject, what: format!("{state}: {text}") });
+    Some(Finding { items: items.collect(), ..Finding::new(name, "", what, fix) })
 }
 
 /// A message of a node or a user, as one short line.
@@ -168,6 +197,18 @@ mod tests {
         assert_eq!(kept.len(), SUBJECTS_MAX + 2);
         let rest = kept.iter().find(|finding| finding.subject.is_empty()).expect("the rest");
         assert_eq!(rest.what, "10 more findings with the name PodGated are not listed");
+    }
+
+    #[test]
+    fn no_namespace_takes_the_places_of_another() {
+        let subjects = || (0..500).map(|number| format!("pod/a/{number}")).chain(["pod/z/db".to_owned()]);
+        let kept =
+            capped(subjects().map(|subject| Finding::new(Name::WorkloadDown, subject, "", "")).collect());
+        assert!(kept[1].subject == "pod/z/db" && kept.iter().all(Finding::is_of_tenants));
+        let list =
+            listing(Name::VolumeFull, "full", subjects().map(|one| (one.clone(), one)), "").expect("items");
+        assert!(list.what.starts_with("full: pod/a/0, pod/z/db, ") && list.what.ends_with(" and 491 more"));
+        assert_eq!(list.items[1], Item { subject: "pod/z/db".to_owned(), what: "full: pod/z/db".to_owned() });
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! Finds the pods that are pending or keep failing, and why. They belong to the users, and do not change the health.
+//! Finds the pods that are pending or keep failing, and why. A single pod does not change the health.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
@@ -9,7 +9,7 @@ use runtime::{Key, Metadata, Resource};
 use serde::Deserialize;
 
 use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, UnhealthyObject, quoted, word};
-use super::sources::{Gap, Sources, Warning, condition, has_lasted, said, time};
+use super::sources::{Gap, Sources, Warning, condition, has_lasted, is_ready, said, time};
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
 
@@ -67,6 +67,16 @@ struct Cause {
     grace: SignedDuration,
 }
 
+/// A pod of a workload that is down.
+pub(super) struct Unready {
+    pub(super) metadata: Metadata,
+    /// Names the pod, its node and the reason.
+    pub(super) why: String,
+    pub(super) fix: String,
+    pub(super) needs: Vec<String>,
+    pub(super) has_lost_node: bool,
+}
+
 /// A container that keeps failing.
 struct Failure<'a> {
     container: &'a str,
@@ -101,10 +111,51 @@ pub(super) async fn check_pending(sources: &Sources) -> Result<Outcome, Gap> {
             && has_lasted(pod.metadata.creation_timestamp.max(bound), cause.grace, sources.now())
         {
             let state = format!("is pending: {}", quoted(&cause.reason));
-            outcome.findings.push(About::new("pod", &pod.metadata).finding(cause.name, state, cause.fix));
+            let finding = About::new("pod", &pod.metadata).finding(cause.name, state, cause.fix);
+            // A pod that has its node and its volumes is pending for a reason of its own.
+            let waits = matches!(cause.name, Name::PodUnschedulable | Name::PodVolumeNotMounted);
+            let needs = needs(&pod).filter(|subject| waits || subject.starts_with("node/")).collect();
+            outcome.findings.push(Finding { needs, ..finding });
         }
     }
     Ok(outcome)
+}
+
+/// The pods of a namespace that have not ended, each with the reason why it would not be ready.
+pub(super) async fn reasons(sources: &Sources, namespace: &str) -> Result<Vec<Unready>, Gap> {
+    let (nodes, mut all) = (sources.nodes().await?, Vec::new());
+    let away =
+        BTreeSet::from_iter(nodes.iter().filter(|node| !is_ready(node)).map(|node| &node.metadata.name));
+    for pod in
+        sources.list(&PODS, namespace, "status.phase!=Succeeded,status.phase!=Failed", Some::<Pod>).await?
+    {
+        let (node, describe) = (&pod.spec.node_name, About::new("pod", &pod.metadata).describe());
+        let has_lost_node = away.contains(node);
+        let (reason, fix) = match failure(&pod.status) {
+            _ if has_lost_node => {
+                ("its node is not Ready".to_owned(), format!("kubectl describe node {}", word(node)))
+            }
+            Some(failure) => (failure.reason.clone(), of_failure(&pod, &failure).fix),
+            None if pod.status["phase"] == "Pending" => {
+                let Cause { reason, fix, .. } = match node.is_empty() {
+                    true => unscheduled(&pod),
+                    false => on_node(&pod, sources.warning(&pod.metadata.uid, &[]).await),
+                };
+                (reason, fix)
+            }
+            None => (said(condition(&pod.status, "Ready")).unwrap_or("it is not ready").to_owned(), describe),
+        };
+        let place = if node.is_empty() { String::new() } else { format!(" on {node}") };
+        let why = format!("pod {}{place}: {}", pod.metadata.name, quoted(&reason));
+        all.push(Unready { needs: needs(&pod).collect(), metadata: pod.metadata, why, fix, has_lost_node });
+    }
+    Ok(all)
+}
+
+/// The subjects of its node and its claims.
+fn needs(pod: &Pod) -> impl Iterator<Item = String> {
+    let node = Some(&pod.spec.node_name).filter(|name| !name.is_empty()).map(|name| format!("node/{name}"));
+    node.into_iter().chain(claims(pod).map(|claim| format!("persistentvolumeclaim/{claim}")))
 }
 
 fn claims(pod: &Pod) -> impl Iterator<Item = Key> {

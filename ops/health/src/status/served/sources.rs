@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::{NODES, Object, SERVICES, SLICES, items, text};
+use raft_store::Store;
 use runtime::{Key, Resource};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -49,6 +50,8 @@ pub(super) enum Gap {
 /// The objects of one status.
 pub(super) struct Sources {
     pub(super) client: kube::Client,
+    /// For the history of objects.
+    pub(super) store: Store,
     pub(super) circumstances: Circumstances,
     read_bytes: AtomicUsize,
     nodes: OnceCell<Result<Vec<Object>, Gap>>,
@@ -134,10 +137,11 @@ impl Gap {
 }
 
 impl Sources {
-    pub(super) fn new(client: kube::Client, circumstances: Circumstances) -> Self {
+    pub(super) fn new(client: kube::Client, store: Store, circumstances: Circumstances) -> Self {
         let (nodes, renewals, services, backends, warnings) = Default::default();
         Self {
             client,
+            store,
             circumstances,
             read_bytes: AtomicUsize::new(0),
             nodes,

@@ -1,7 +1,7 @@
 //! Finds the volumes that need attention: those of a lost node, those without a recent backup, and those that are full or
 //! stay locked. It reads objects only, and asks no node.
 //!
-//! Volumes belong to the users of the cluster. They change its health only if they are lost, or if their backups fail.
+//! Volumes change the health of the cluster if they are lost or full, or lack the backups that the schedule promises.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use netproxy::views::Object;
 use runtime::{Key, Resource};
 
 use super::claims::CLAIMS;
-use super::outcome::{Outcome, age, named, quoted, word};
+use super::outcome::{Outcome, VolumeBackups, age, listing, named, quoted, word};
 use super::sources::{CONFIG_MAPS, Gap, Sources, is_ready};
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
@@ -47,7 +47,9 @@ struct Volumes<'a> {
 type Hosts<'a> = BTreeMap<&'a str, &'a Object>;
 
 pub(super) async fn check(sources: &Sources) -> Result<Outcome, Gap> {
-    Ok(Outcome::of(Volumes::read(sources).await?.findings(sources.circumstances.has_schedule, sources.now())))
+    let all = Volumes::read(sources).await?;
+    let findings = all.findings(sources.circumstances.has_schedule, sources.now());
+    Ok(Outcome { volume_backups: all.backups(), ..Outcome::of(findings) })
 }
 
 impl<'a> Volumes<'a> {
@@ -95,6 +97,19 @@ impl<'a> Volumes<'a> {
         found
     }
 
+    fn backups(&self) -> Option<VolumeBackups> {
+        let is_lasting = |volume: &&Value| {
+            let claim = self.claims.get(directories::claim_uid(volume));
+            annotation(volume, USED).is_some()
+                && claim.is_some_and(|claim| !volume_backups::is_ephemeral(claim))
+        };
+        let times = Vec::from_iter(
+            self.bound.iter().filter(is_lasting).map(|volume| Some(Status::of(volume).last?.time)),
+        );
+        let without = times.iter().filter(|time| time.is_none()).count();
+        (!times.is_empty()).then(|| VolumeBackups { oldest: times.into_iter().flatten().min(), without })
+    }
+
     /// The local volumes of other provisioners that no node can mount.
     fn without_node(&self, volumes: &[&Value], hosts: &Hosts<'_>) -> Option<Finding> {
         let is_stranded = |volume: &Value| {
@@ -109,20 +124,19 @@ impl<'a> Volumes<'a> {
                 })
             })
         };
-        let claims =
-            named(volumes.iter().filter(|volume| is_stranded(volume)).map(
-                |volume| match directories::hostname(volume) {
-                    "" => claim(volume),
-                    host => format!("{} (on {host})", claim(volume)),
-                },
-            ))?;
+        let stranded = volumes.iter().filter(|volume| is_stranded(volume)).map(|volume| {
+            match directories::hostname(volume) {
+                "" => item(volume, None),
+                host => item(volume, Some(&format!("on {host}"))),
+            }
+        });
         let fix = "let the node join again; or create the claims again, and fill them from your own copy of the files";
-        Some(Finding::new(
+        listing(
             Name::LocalVolumeStranded,
-            "",
-            format!("the nodes of these local volumes are not in the cluster: {claims}"),
+            "the nodes of these local volumes are not in the cluster",
+            stranded,
             fix,
-        ))
+        )
     }
 
     fn of_backups(&self, volumes: &[&Value], now: Timestamp) -> Vec<Finding> {
@@ -132,7 +146,9 @@ impl<'a> Volumes<'a> {
             let setting = self.interval.as_deref().unwrap_or(SETTING.1);
             let Some(interval) = volume_backups::interval_of(object, setting) else {
                 let is_chosen = self.interval.is_some() || annotation(object, INTERVAL).is_some();
-                excluded.extend((!is_chosen && !volume_backups::is_ephemeral(object)).then(|| claim(volume)));
+                excluded.extend(
+                    (!is_chosen && !volume_backups::is_ephemeral(object)).then(|| item(volume, None)),
+                );
                 continue;
             };
             let is_late = |since: Timestamp| {
@@ -141,12 +157,14 @@ impl<'a> Volumes<'a> {
                 now.duration_since(since) > twice.saturating_add(DELAY_MAX)
             };
             let Status { last, failure, .. } = Status::of(volume);
-            exposed.extend(last.as_ref().filter(|last| last.is_on_same_host).map(|_| claim(volume)));
+            exposed.extend(last.as_ref().filter(|last| last.is_on_same_host).map(|_| item(volume, None)));
             match (failure, last) {
-                (Some(failure), _) => failing.push(format!("{} ({})", claim(volume), quoted(&failure))),
-                (None, Some(last)) if is_late(last.time) => overdue.push(with_backup(volume, now)),
+                (Some(failure), _) => failing.push(item(volume, Some(&quoted(&failure)))),
+                (None, Some(last)) if is_late(last.time) => {
+                    overdue.push((subject(volume), with_backup(volume, now)))
+                }
                 (None, None) if str_at(volume, "metadata.creationTimestamp").parse().is_ok_and(is_late) => {
-                    missing.push(claim(volume));
+                    missing.push(item(volume, None));
                 }
                 _ => {}
             }
@@ -172,9 +190,7 @@ impl<'a> Volumes<'a> {
             ),
         ]
         .into_iter()
-        .filter_map(|(claims, name, what, fix)| {
-            Some(Finding::new(name, "", format!("{what}: {}", named(claims)?), fix))
-        })
+        .filter_map(|(claims, name, what, fix)| listing(name, what, claims, fix))
         .collect()
     }
 
@@ -187,9 +203,13 @@ impl<'a> Volumes<'a> {
                 let volume =
                     by_name.get(name).filter(|volume| directories::hostname(volume) == hostname(node));
                 let Some((volume, used)) = volume.zip(used.parse::<u64>().ok()) else { continue };
-                let size = copies::bytes(volume);
+                // A claim shows a new size only when its file system has it.
+                let of_claim = self.claims.get(directories::claim_uid(volume));
+                let grown = of_claim
+                    .and_then(|claim| values::quantity::whole(str_at(claim, "status.capacity.storage")));
+                let size = grown.map_or_else(|| copies::bytes(volume), i64::unsigned_abs);
                 let text =
-                    format!("{} ({} of {})", claim(volume), copies::quantity(used), copies::quantity(size));
+                    item(volume, Some(&format!("{} of {}", copies::quantity(used), copies::quantity(size))));
                 // A volume that has been enlarged stays in the list until its node measures again.
                 if used > size {
                     above.push(text);
@@ -205,9 +225,10 @@ impl<'a> Volumes<'a> {
                 } else {
                     "no space left"
                 };
-                exhausted.extend(volume.map(|volume| format!("{} ({what})", claim(volume))));
+                exhausted.extend(volume.map(|volume| item(volume, Some(what))));
             }
         }
+        full.retain(|(subject, _)| exhausted.iter().all(|(other, _)| other != subject));
         let fix = "delete files, or raise spec.resources.requests.storage of the claim";
         [
             (above, Name::VolumeOversized, "these volumes are directories that hold more than their size"),
@@ -215,28 +236,33 @@ impl<'a> Volumes<'a> {
             (full, Name::VolumeNearlyFull, "these volumes are nearly full"),
         ]
         .into_iter()
-        .filter_map(|(claims, name, what)| {
-            Some(Finding::new(name, "", format!("{what}: {}", named(claims)?), fix))
-        })
+        .filter_map(|(claims, name, what)| listing(name, what, claims, fix))
         .collect()
     }
 
     fn stray_copies(&self) -> Option<Finding> {
-        let copies = named(self.nodes.iter().flat_map(|node| {
-            listed(node, STRAY).map(|copy| format!("{} (on {})", word(copy), node.metadata.name))
-        }))?;
-        let what = format!("nodes keep copies that no volume names, and never serve them: {copies}");
+        let copies = self.nodes.iter().flat_map(|node| {
+            let name = &node.metadata.name;
+            listed(node, STRAY).map(move |copy| {
+                (format!("copy/{}@{name}", word(copy)), format!("{} (on {name})", word(copy)))
+            })
+        });
         let fix = format!(
             "take what you need from these directories in {} of the node, and remove them",
             directories::ROOT
         );
-        Some(Finding::new(Name::VolumeStrayCopy, "", what, fix))
+        listing(
+            Name::VolumeStrayCopy,
+            "nodes keep copies that no volume names, and never serve them",
+            copies,
+            fix,
+        )
     }
 
     fn stuck(&self, volume: &Value, now: Timestamp) -> Option<Finding> {
         let id = annotation(volume, LOCK)?;
         let what = format!("the pods of the claim {} are stopped for the operation {id}", claim(volume));
-        let subject = format!("persistentvolumeclaim/{}", claim(volume));
+        let subject = subject(volume);
         let Some(operation) = self.operations.iter().find(|operation| operation.id == id) else {
             let fix = format!("kubectl annotate pv {} {LOCK}-", word(str_at(volume, "metadata.name")));
             return Some(Finding::new(
@@ -288,13 +314,23 @@ fn lost_nodes(volumes: &[&Value], hosts: &Hosts<'_>, now: Timestamp) -> Vec<Find
             false => "bring the node back; if it is lost, so is the data: delete the claims and their pods to start empty".to_owned(),
         };
         let what = format!("node {name} {state}, and has the volumes of these claims: {claims}");
-        Finding::new(Name::VolumeLost, format!("node/{name}"), what, fix)
+        let explains = here.map(|volume| subject(volume)).collect();
+        Finding { explains, ..Finding::new(Name::VolumeLost, format!("node/{name}"), what, fix) }
     });
     findings.collect()
 }
 
 fn claim(volume: &Value) -> String {
     format!("{}/{}", str_at(volume, "spec.claimRef.namespace"), str_at(volume, "spec.claimRef.name"))
+}
+
+fn subject(volume: &Value) -> String {
+    format!("persistentvolumeclaim/{}", claim(volume))
+}
+
+/// For [`listing`].
+fn item(volume: &Value, detail: Option<&str>) -> (String, String) {
+    (subject(volume), detail.map_or_else(|| claim(volume), |detail| format!("{} ({detail})", claim(volume))))
 }
 
 fn with_backup(volume: &Value, now: Timestamp) -> String {

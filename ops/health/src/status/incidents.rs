@@ -1,0 +1,165 @@
+//! Puts each symptom behind its cause, so that a dead host is one incident and not a dozen findings. Pure.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::catalog::Name;
+use super::finding::{Cause, Finding};
+
+/// What can explain other findings. Each can itself be explained only by those before it.
+const CAUSES: [Name; 8] = [
+    Name::NodeRuntimeDown,
+    Name::NodeNotReady,
+    Name::NodeSilent,
+    Name::ServerUnreachable,
+    Name::VolumeLost,
+    Name::VolumeDiskMissing,
+    Name::VolumeFull,
+    Name::WorkloadDown,
+];
+/// What can be explained, in the order in which users care. Any other finding needs attention also when the cause is gone.
+const SYMPTOMS: [Name; 15] = [
+    Name::WorkloadDown,
+    Name::VolumeLost,
+    Name::ImageLost,
+    Name::ServerUnreachable,
+    Name::NodeNotReady,
+    Name::NodeUnreachable,
+    Name::ServerNotChecked,
+    Name::ServerLagging,
+    Name::ImageHasOneCopy,
+    Name::PodUnschedulable,
+    Name::PodImagePullFailing,
+    Name::PodCrashLooping,
+    Name::PodVolumeNotMounted,
+    Name::PodNotStarting,
+    Name::ServiceWithoutEndpoints,
+];
+/// Their next step says what to do if the host does not come back.
+const WITH_NEXT_STEP: [Name; 3] = [Name::VolumeLost, Name::ImageLost, Name::ServerUnreachable];
+
+/// Sets the causes, and returns the worst incident first. Otherwise the order stays.
+pub(super) fn arranged(mut findings: Vec<Finding>) -> Vec<Finding> {
+    let roots = roots(&findings);
+    for (index, (root, subject)) in roots.iter().enumerate().filter(|(index, (root, _))| index != root) {
+        let has_next_step = rank(&findings[index], &WITH_NEXT_STEP).is_some();
+        findings[index].cause =
+            Some(Cause { name: findings[*root].name.clone(), subject: subject.clone(), has_next_step });
+    }
+    let mut incidents = BTreeMap::<usize, Vec<Finding>>::new();
+    for (finding, (root, _)) in findings.into_iter().zip(roots) {
+        incidents.entry(root).or_default().push(finding);
+    }
+    let mut incidents = Vec::from_iter(incidents.into_values());
+    for incident in &mut incidents {
+        incident.sort_by_key(|finding| finding.cause.as_ref().map(|_| rank(finding, &SYMPTOMS)));
+    }
+    incidents.sort_by_cached_key(|incident| {
+        let worst = incident.iter().map(|finding| (finding.health, finding.severity)).max();
+        Reverse((worst, incident.iter().any(|finding| rank(finding, &CAUSES).is_some())))
+    });
+    incidents.concat()
+}
+
+/// For each finding, the position of the first one of its incident, and the subject by which that one is the cause.
+fn roots(findings: &[Finding]) -> Vec<(usize, String)> {
+    // For each subject, the earliest of the causes that explain it.
+    let mut explained = BTreeMap::<String, (usize, usize)>::new();
+    for (index, finding) in findings.iter().enumerate() {
+        let Some(own) = rank(finding, &CAUSES) else { continue };
+        let is_silent = finding.is(Name::NodeNotReady) || finding.is(Name::NodeSilent);
+        let server =
+            finding.subject.strip_prefix("node/").filter(|_| is_silent).map(|host| format!("server/{host}"));
+        for subject in
+            finding.subjects().map(str::to_owned).chain(finding.explains.iter().cloned()).chain(server)
+        {
+            let known = explained.entry(subject).or_insert((own, index));
+            *known = (own, index).min(*known);
+        }
+    }
+    let direct = |finding: &Finding| {
+        rank(finding, &SYMPTOMS)?;
+        let own = rank(finding, &CAUSES).unwrap_or(usize::MAX);
+        let subjects = std::iter::once(&finding.subject).chain(&finding.needs);
+        let (cause, subject) =
+            subjects.filter_map(|subject| Some((*explained.get(subject)?, subject))).min()?;
+        (cause.0 < own).then(|| (cause.1, subject.clone()))
+    };
+    let root = |index: usize| {
+        let steps = std::iter::successors(Some((index, String::new())), |(at, _)| direct(&findings[*at]));
+        let (root, through) = steps.last().expect("it begins with the finding");
+        (root, if findings[root].items.is_empty() { findings[root].subject.clone() } else { through })
+    };
+    (0..findings.len()).map(root).collect()
+}
+
+fn rank(finding: &Finding, names: &[Name]) -> Option<usize> {
+    names.iter().position(|name| finding.is(*name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::finding::{Item, merged};
+
+    fn finding(name: Name, subject: &str, needs: &str, explains: &str) -> Finding {
+        let [needs, explains] =
+            [needs, explains].map(|all| all.split_whitespace().map(str::to_owned).collect());
+        Finding { needs, explains, ..Finding::new(name, subject, "", "") }
+    }
+
+    fn lines(findings: Vec<Finding>) -> Vec<String> {
+        let line = |one: Finding| match one.cause {
+            Some(cause) => format!(
+                "  {} < {}{}",
+                one.name,
+                cause.subject,
+                if cause.has_next_step { " next" } else { "" }
+            ),
+            None => one.name,
+        };
+        arranged(merged(findings)).into_iter().map(line).collect()
+    }
+
+    #[test]
+    fn a_dead_host_is_one_incident_and_comes_first() {
+        let all = vec![
+            finding(Name::ImageHasOneCopy, "image/shop/a", "node/a", ""),
+            finding(Name::BackupFailing, "server/b", "", ""),
+            finding(Name::ServiceWithoutEndpoints, "service/shop/web", "", ""),
+            finding(Name::ServerNotChecked, "server/a", "", ""),
+            finding(Name::ServerUnreachable, "server/a", "", ""),
+            finding(Name::VolumeLost, "node/a", "", "claim/shop/data"),
+            finding(Name::NodeNotReady, "node/a", "", ""),
+            finding(Name::NodeCertificateExpired, "node/a", "", ""),
+            finding(Name::WorkloadDown, "deployment/shop/web", "claim/shop/data", "service/shop/web"),
+        ];
+        let expected = [
+            "NodeNotReady",
+            "  WorkloadDown < node/a",
+            "  VolumeLost < node/a next",
+            "  ServerUnreachable < node/a next",
+            "  ServerNotChecked < node/a",
+            "  ImageHasOneCopy < node/a",
+            "  ServiceWithoutEndpoints < node/a",
+            "BackupFailing",
+            "NodeCertificateExpired",
+        ];
+        assert_eq!(lines(all), expected);
+    }
+
+    #[test]
+    fn a_full_volume_explains_only_the_workload_that_has_it() {
+        let items = vec![Item { subject: "claim/shop/data".to_owned(), what: String::new() }];
+        let all = vec![
+            finding(Name::WorkloadDown, "deployment/lab/web", "node/a", ""),
+            finding(Name::WorkloadDown, "statefulset/shop/db", "node/a claim/shop/data", "pod/shop/db-0"),
+            finding(Name::PodCrashLooping, "pod/shop/db-0", "", ""),
+            finding(Name::ServerUnreachable, "server/a", "", ""),
+            Finding { items, ..finding(Name::VolumeFull, "", "", "") },
+        ];
+        let of_volume =
+            ["VolumeFull", "  WorkloadDown < claim/shop/data", "  PodCrashLooping < claim/shop/data"];
+        assert_eq!(lines(all), [&["WorkloadDown", "ServerUnreachable"][..], &of_volume].concat());
+    }
+}
