@@ -3,6 +3,7 @@
 import * as api from "./api.js";
 import { ago, bytes, card, code, duration, gauge, groups, h, mark, number, quantity, quiet, table } from "./dom.js";
 import { live, namespacePicker, objectLink, ROWS_MAX, serverPager } from "./lists.js";
+import { hasLostNode } from "./pod.js";
 
 const PODS_MAX = 3;
 const OPERATIONS_MAX = 50;
@@ -18,12 +19,12 @@ export async function claims(body, parameters, signal) {
   const { namespace, after } = parameters;
   body.append(h("div", { class: "controls" }, h("h1", {}, "Claims"), namespacePicker("claims", { namespace })), live(signal, 15, async () => {
     const list = await api.page(api.pathOf("v1", "persistentvolumeclaims", namespace), { limit: ROWS_MAX, continue: after });
-    const volumes = await builtInVolumes();
+    const [volumes, ready] = await Promise.all([builtInVolumes(), readyHosts()]);
     const namespaces = groups(list.items, ({ metadata }) => metadata.namespace).sort(([one], [other]) => one.localeCompare(other));
     const rows = await Promise.all(namespaces.map(([name, items]) => withUse(name, items, volumes)));
     return h("section", {}, table([
       ["Claim", ({ claim }) => objectLink("persistentvolumeclaims", claim.metadata), "long"],
-      ["State", ({ claim: { metadata, status } }) => (metadata.deletionTimestamp ? mark("warn", "Terminating") : mark(TONES[status.phase], status.phase))],
+      ["State", (row) => state(row, ready)],
       ["Class", ({ claim }) => claim.spec.storageClassName, "titled"],
       ["Used", space, "long"],
       ["Node", node, "titled"],
@@ -45,6 +46,32 @@ async function builtInVolumes() {
   const own = items.filter(({ metadata }) => metadata.annotations?.["pv.kubernetes.io/provisioned-by"] === PROVISIONER);
   return new Map(own.map((volume) => [volume.spec.claimRef?.uid, volume]));
 }
+
+/** @type {Promise<boolean> | undefined} */
+let mayListNodes;
+
+/**
+ * The host names of the nodes that are Ready; undefined for a user who may not list them.
+ * @returns {Promise<Set<string> | undefined>}
+ */
+async function readyHosts() {
+  mayListNodes ??= api.page("/api/v1/nodes", { limit: 1 }).then(() => true, (error) => error.code !== 403);
+  if (!(await mayListNodes)) return undefined;
+  const { items } = await api.get("/api/v1/nodes");
+  const ready = items.filter(({ status }) => status?.conditions?.some((found) => found.type === "Ready" && found.status === "True"));
+  return new Set(ready.map(({ metadata }) => metadata.labels?.["kubernetes.io/hostname"] ?? metadata.name));
+}
+
+/** @type {(row: ClaimRow, ready?: Set<string>) => Child} */
+function state({ claim: { metadata, status }, volume, pods }, ready) {
+  if (metadata.deletionTimestamp) return mark("warn", "Terminating");
+  const host = hostOf(volume);
+  const isLost = host && ready ? !ready.has(host) : pods.length > 0 && pods.every(hasLostNode);
+  return isLost ? mark("bad", "Node not ready") : mark(TONES[status.phase], status.phase);
+}
+
+/** @param {Json} [volume] */
+const hostOf = (volume) => volume?.spec.nodeAffinity?.required?.nodeSelectorTerms[0]?.matchExpressions?.[0]?.values?.[0];
 
 /** @returns {Promise<Operation[]>} */
 async function operations() {
@@ -109,8 +136,7 @@ function space({ claim: { spec, status }, usage }) {
 
 /** @param {ClaimRow} row */
 function node({ volume, pods }) {
-  const host = volume?.spec.nodeAffinity?.required?.nodeSelectorTerms[0]?.matchExpressions?.[0]?.values?.[0];
-  return host ?? pods.find(({ spec }) => spec.nodeName)?.spec.nodeName ?? quiet("-");
+  return hostOf(volume) ?? pods.find(({ spec }) => spec.nodeName)?.spec.nodeName ?? quiet("-");
 }
 
 /** @param {ClaimRow} row */

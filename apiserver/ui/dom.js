@@ -29,6 +29,9 @@ const present = (children) => children.flat(Infinity).filter((child) => child !=
 /** Replaces the children, unless that changes nothing or would take away text that the user has selected. */
 export function show(parent, ...children) {
   const fresh = present(children);
+  // What the user has unfolded stays so.
+  const folds = fresh.flatMap((child) => (child instanceof Element ? [...child.querySelectorAll("details")] : []));
+  parent.querySelectorAll("details").forEach((old, index) => old.open && folds[index]?.setAttribute("open", ""));
   const selection = getSelection();
   const isSelected = selection && !selection.isCollapsed && parent.contains(selection.anchorNode);
   const isSame = fresh.length === parent.childNodes.length &&

@@ -9,6 +9,8 @@ import { objectLink, paged } from "./lists.js";
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad", critical: "bad", warning: "warn", info: "quiet" };
 /** The subjects of findings that are no objects, whatever custom kinds the cluster has. */
 const NO_OBJECTS = ["server", "check", "user", "webhook", "manifest", "rotation"];
+/** The warnings which mean that something already fails. */
+const OUTAGES = ["WorkloadDown", "VolumeLost", "VolumeFull"];
 const FINDINGS_MAX = 15;
 /** The server gives up its own checks earlier. */
 const STATUS_SECONDS_MAX = 25;
@@ -43,7 +45,9 @@ export async function overview(body, parameters, signal) {
 }
 
 /** @param {Json} status */
-function headline({ health = "unknown", workers }) {
+function headline({ health = "unknown", workers, findings = [] }) {
+  const down = findings.filter(({ name }) => name === "WorkloadDown").length;
+  if (down > 0) return mark("bad", `The cluster is ${health}; ${counted(down, "workload")} ${down > 1 ? "are" : "is"} down`);
   if (health === "unknown") return mark("warn", "The health of the cluster is unknown");
   const failing = workers?.failingPods?.length;
   const but = failing > 0 ? `; ${counted(failing, "pod")} ${failing > 1 ? "keep" : "keeps"} failing` : "";
@@ -52,43 +56,76 @@ function headline({ health = "unknown", workers }) {
 
 /** @type {(status: Json, parameters: ViewParameters, resources: Resource[]) => Child} */
 function page(status, parameters, resources) {
-  const [findings, pager] = paged("overview", parameters, status.findings, "findings", FINDINGS_MAX);
+  /** @type {Json[][]} Symptoms directly follow their cause. */
+  const all = [];
+  for (const one of status.findings) (one.cause ? all.at(-1) : undefined)?.push(one) ?? all.push([one]);
+  const [findings, pager] = paged("overview", parameters, all, "findings", FINDINGS_MAX);
   return [
     h("div", { class: "tiles" }, tiles(status)),
-    findings.length > 0 && card("What to do", h("ul", { class: "findings" }, findings.map((one) => finding(one, resources))), pager),
+    findings.length > 0 && card("What to do", h("ul", { class: "findings" }, findings.map((one) => incident(one, resources))), pager),
     card("Servers", members(status)),
   ];
 }
 
+/**
+ * A finding, what it has taken down, and the next step. Other symptoms are folded.
+ * @type {(findings: Json[], resources: Resource[]) => Child}
+ */
+function incident([cause, ...symptoms], resources) {
+  /** @param {Json} one */
+  const isMain = (one) => one.name === "WorkloadDown" || one.cause.hasNextStep;
+  const shown = symptoms.filter(isMain).filter((one, index) => index < FINDINGS_MAX || one.name === "VolumeLost");
+  const folded = symptoms.filter((one) => !shown.includes(one));
+  const steps = symptoms.filter((one) => one.cause.hasNextStep);
+  /** @param {Json[]} some */
+  const list = (some) => h("ul", { class: "tree" }, some.map((one) => h("li", {}, finding(one, resources))));
+  return h("li", {}, finding(cause, resources), shown.length > 0 && list(shown),
+    folded.length > 0 && h("details", {}, h("summary", {}, counted(folded.length, "further symptom")), list(folded)),
+    [...new Set((steps.length ? steps : [cause]).map(({ fix }) => fix))].map((fix) => h("p", {}, code(fix))));
+}
+
 /** @type {(finding: Json, resources: Resource[]) => Child} */
-function finding({ health, name, severity, subject, what, fix }, resources) {
+function finding({ health, name, severity, subject, what }, resources) {
   const [kind, ...path] = subject?.split("/") ?? [];
   const resource = !NO_OBJECTS.includes(kind) &&
     resources.find((one) => [one.kind.toLowerCase(), one.resource].includes(kind) && path.length === (one.namespaced ? 2 : 1))?.resource;
-  return h("li", {},
-    h("p", { class: "controls" }, mark(TONES[severity ?? health] ?? "warn", severity ?? health), name && h("strong", {}, name),
+  return [
+    h("p", { class: "controls" }, mark(OUTAGES.includes(name) ? "bad" : TONES[severity ?? health] ?? "warn", severity ?? health), name && h("strong", {}, name),
       resource ? objectLink(resource, { namespace: path.at(-2), name: path.at(-1) }, subject) : subject && quiet(subject),
       health === "unknown" && quiet("not checked")),
-    h("p", {}, what), h("p", {}, code(fix)));
+    h("p", {}, what)];
 }
 
 /** @param {Json} status */
-function tiles({ mayFail, members, workers, backups, certificates, store }) {
+function tiles({ mayFail, members, workers, backups, volumeBackups, certificates, store }) {
   const voters = members.filter((member) => member.role !== "learner");
   const answering = voters.filter((member) => member.reachable !== false).length;
   const unready = workers?.unreadyNodes.length;
-  const [certificate, backup] = [certificates?.[0], backups?.last];
+  const certificate = certificates?.[0];
   return [
     mayFail !== undefined &&
       tile("Servers that may fail", mayFail ?? "No quorum", `${answering} of ${voters.length} answer`, !mayFail && "warn"),
     workers && tile("Nodes ready", `${workers.nodes - unready} of ${workers.nodes}`,
       `${counted(workers.pendingPods.length, "pod")} pending`, unready > 0 && "warn"),
-    backups && tile("Last backup", backup ? ago(backup.time) : "None",
-      backup && (backup.verified ? "verified" : "not verified"), (!backup || backups.failure) && "warn"),
+    backups && lastBackup(backups, volumeBackups),
     certificate && tile("Next certificate ends", `in ${duration(Math.max(0, -secondsSince(certificate.expires)))}`,
       `${certificate.identity}, on this server`, certificate.state !== "ok" && "warn"),
     store && tile("History reaches back to", clock(store.history.since.time), `revision ${store.history.since.revision}`),
   ];
+}
+
+/**
+ * How much would be lost if all hosts were lost now.
+ * @type {(objects: Json, volumes?: Json) => Child}
+ */
+function lastBackup({ last, archivedUntil, failure }, volumes) {
+  /** @param {string} time */
+  const lost = (time) => duration(Math.max(0, secondsSince(time)));
+  const ofVolumes = [volumes?.oldest && `up to ${lost(volumes.oldest)} of volumes`, volumes?.without > 0 && `all of ${counted(volumes?.without, "volume")}`];
+  const parts = [last ? `${lost(archivedUntil ?? last.time)} of objects` : "all objects", ...ofVolumes].filter(Boolean);
+  const oldest = [archivedUntil ?? last?.time, volumes?.oldest].filter(Boolean).sort()[0];
+  const note = `A loss now would cost ${parts.join(", ")}.${last && !last.verified ? " Not verified." : ""}`;
+  return tile("Last backup", last ? ago(oldest) : "None", note, (!last || failure || volumes?.without > 0) && "warn");
 }
 
 /** @param {Json} status */

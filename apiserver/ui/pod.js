@@ -20,6 +20,16 @@ const containersOf = ({ status = {} }) => [...(status.initContainerStatuses ?? [
 const exit = ({ exitCode, reason }) => `exited with code ${exitCode}${reason ? ` (${reason})` : ""}`;
 
 /**
+ * Whether the control plane has marked a pod as not ready, while the last report of its node says otherwise. Most users may not
+ * read nodes.
+ * @param {Json} pod
+ */
+export function hasLostNode({ status = {} }) {
+  const [ready, containers] = ["Ready", "ContainersReady"].map((type) => status.conditions?.find((found) => found.type === type));
+  return ready?.status === "False" && containers?.status === "True" && ready.reason !== "ReadinessGatesNotReady";
+}
+
+/**
  * The first thing that keeps a pod from running, in the order in which a pod starts.
  * @param {Json} pod
  * @returns {{tone: Tone, text: string, why?: string}}
@@ -27,6 +37,7 @@ const exit = ({ exitCode, reason }) => `exited with code ${exitCode}${reason ? `
 export function podState(pod) {
   const { metadata, status = {} } = pod;
   const failing = (type) => status.conditions?.find((found) => found.type === type && found.status !== "True");
+  if (hasLostNode(pod)) return { tone: "bad", text: "Node not ready", why: `The node ${pod.spec.nodeName} does not answer.` };
   if (metadata.deletionTimestamp) {
     return { tone: "warn", text: "Terminating", why: metadata.finalizers && `It waits for ${metadata.finalizers.join(", ")}.` };
   }

@@ -99,10 +99,11 @@ function roots(all, parameters, hasNamespaces) {
 }
 
 /** @type {(object: Json, hasNamespace: boolean) => Child} */
-function line({ kind, resource, metadata, state }, hasNamespace) {
+function line({ kind, resource, metadata, spec, state }, hasNamespace) {
   return [
     quiet(`${kind} `), objectLink(resource, metadata, hasNamespace ? qualified(metadata) : metadata.name), " ",
-    mark(state.tone, state.text), state.why && h("p", { class: "quiet" }, state.why),
+    mark(state.tone, state.text), kind === "Pod" && spec.nodeName && ORDER[state.tone] < ORDER.good && quiet(` on ${spec.nodeName}`),
+    state.why && h("p", { class: "quiet" }, state.why),
   ];
 }
 
@@ -115,5 +116,5 @@ function ownerState(kind, { spec, status = {} }) {
   if (kind === "Job") return holds("Complete", "True") ? { tone: "quiet", text: "complete" } : { tone: "good", text: "running" };
   const [ready = 0, wanted = 0] =
     kind === "DaemonSet" ? [status.numberReady, status.desiredNumberScheduled] : [status.readyReplicas, spec.replicas];
-  return { tone: ready < wanted ? "warn" : "good", text: `${ready} of ${wanted} ready` };
+  return { tone: ready >= wanted ? "good" : ready > 0 ? "warn" : "bad", text: `${ready} of ${wanted} ready` };
 }
