@@ -172,6 +172,8 @@ STAGES = (
             Part('witness-chaos', 'with a witness, two minutes of lost leaders and ten of all faults'),
             Part('volume-chaos', 'ten minutes of faults during backups, moves and restores of volumes'),
             Part('status-chaos', 'each lasting fault, until the status of every server names it'),
+            Part('incidents', 'an hour of ordinary work sends nothing, and each outage of an application is sent',
+                 patterns('tests::nodes scenarios::incidents_')),
             Part('planted-bugs', 'the checks find their bugs on a real cluster', patterns('chaos::planted')),
         ),
         files=('chaos/suite/',),

@@ -218,6 +218,12 @@ fn status_names_what_is_no_longer_served_until_it_is_repaired() -> Result<()> {
     play("served", 1)
 }
 
+/// Only `./x test incidents` runs it.
+#[test]
+fn incidents_are_sent_behind_their_cause_and_ordinary_work_is_not() -> Result<()> {
+    play("incidents", 1)
+}
+
 #[test]
 fn witness_keeps_the_write_of_a_lost_server_and_has_none_of_the_keys() -> Result<()> {
     play_in("ipv4", "witness", (2, 0))

@@ -54,6 +54,7 @@ write small kept 19 >/dev/null
 shows '*No space left on device*' write small more 5
 shows '2[0-3]' metric used_bytes small
 shows '0' metric available_bytes small
+shows '*warning VolumeFull*default/small (no space left)*' admin status
 shows '*pvc-*=*' field node/server-0 '.metadata.annotations.kontiki\.local/oversized-volumes'
 kubectl exec small -- rm /d/more
 kept=$(sum small kept)
