@@ -262,7 +262,9 @@ fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
         cool_down();
         let cached = Arc::new(Cached::new(site.repository.clone(), cache.clone(), Box::new(|_| true)));
         calls.store(0, Ordering::Relaxed);
-        let outcome = order_with(&site.job(), TUNING, std::slice::from_ref(&cached), |_| {}).unwrap();
+        let outcome =
+            order_with(&site.job(), TUNING, &[cached.clone() as Arc<dyn crate::storage::Storage>], |_| {})
+                .unwrap();
         cached.trim();
         (calls.load(Ordering::Relaxed), outcome.snapshots[0].id.clone())
     };
