@@ -336,7 +336,7 @@ mod tests {
         let advice = |servers: Servers| servers.findings().remove(0).fix;
         assert_eq!(
             advice(servers('a', "acx bcx")),
-            "start or connect it; if it is lost: kontiki member remove c"
+            "start or connect it; if it is lost, join another host in its place after: kontiki member remove c"
         );
         for servers in [servers('a', "abx acx"), Servers { has_leader: false, ..servers('a', "acx bcx") }] {
             assert_eq!(advice(servers), "start it, or repair the network to it");

@@ -87,7 +87,7 @@ fn the_claims_of_a_lost_node_are_named_with_their_backups() {
 
 #[test]
 fn a_local_volume_of_another_provisioner_is_named_when_its_node_is_gone() {
-    for (mut all, expected) in [(cluster(None), &["Healthy", "shop/data (on h)"][..]), (ready(), &[])] {
+    for (mut all, expected) in [(cluster(None), &["Degraded", "shop/data (on h)"][..]), (ready(), &[])] {
         all.bound[0]["spec"]["local"]["path"] = "/data".into();
         check(&all, true, expected);
     }
@@ -104,7 +104,7 @@ fn backups_count_only_with_a_schedule() {
             &["Degraded", "fail: shop/data (bucket is full)"],
         ),
         (backed_up(ready(), 5, true, None), &["Healthy", "no protection against its loss: shop/data"]),
-        (ready(), &["Healthy", "no backup yet"]),
+        (ready(), &["Degraded", "no backup yet"]),
         (unset, &["Healthy", "volume-backup-interval=1h"]),
         (Volumes { interval: Some("never".to_owned()), ..backed_up(ready(), 500, true, None) }, &[]),
     ] {
