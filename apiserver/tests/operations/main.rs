@@ -15,6 +15,7 @@ mod network;
 mod node_streams;
 mod nodes;
 mod outside;
+mod preconditions;
 mod readers;
 mod sessions;
 mod settings;

@@ -83,6 +83,17 @@ async fn bind_once(
     let view = linearizable(context).await?;
     let entry = view.get(key).ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
     drop(view);
+    // A scheduler has chosen the node for one pod, and not for a later one with its name.
+    let revision = entry.revision.to_string();
+    for (field, path, have) in [
+        ("UID", "metadata.uid", &*entry.object.uid),
+        ("ResourceVersion", "metadata.resourceVersion", &revision),
+    ] {
+        let wanted = tree::str_at(wanted, path);
+        if !wanted.is_empty() && wanted != have {
+            return Err(super::update::failed_precondition(kind, key, field, (wanted, have)));
+        }
+    }
     let mut pod = context.server.codec.tree(kind, &entry, entry.revision)?;
     binding::bind(&mut pod, wanted, context.now)
         .map_err(|text| ApiError::conflict(&GroupResource::new("", "pods/binding"), &key.name, text))?;

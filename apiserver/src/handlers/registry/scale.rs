@@ -12,7 +12,7 @@ use crate::resources::encoding::negotiate::{self, Accepted, PatchType, Shape};
 use crate::resources::encoding::render::{self, Include};
 use crate::resources::encoding::reply::{self, Reply};
 use crate::resources::request::options::{WriteOptions, WriteVerb};
-use crate::resources::status::{ApiError, ApiResult};
+use crate::resources::status::{ApiError, ApiResult, GroupResource};
 use crate::resources::storage::codec::Content;
 use crate::state::context::Context;
 use bytes::Bytes;
@@ -92,6 +92,9 @@ pub(super) async fn update(context: &Context, kind: &Arc<Kind>, bytes: Bytes) ->
     super::create::check_namespace(context, kind, &mut wanted)?;
     update::check_name(context, &wanted)?;
     let written = update::apply(context, kind, Subresource::Scale, &options, |old| {
+        if let Some(uids) = other_uid(&wanted, old) {
+            return Err(update::failed_precondition(kind, &context.key(kind), "UID", uids));
+        }
         let current = of(context, kind, old)?;
         let mut wanted = wanted.clone();
         managed::on_scale(context, expected(), &options, &mut wanted, &current);
@@ -116,11 +119,25 @@ pub(super) async fn patch(context: &Context, kind: &Arc<Kind>, bytes: Bytes) -> 
     let written = update::apply(context, kind, Subresource::Scale, &options, |old| {
         let current = of(context, kind, old)?;
         let wanted = change.apply(context, &options, &current)?;
+        // Upstream ignores the uid in a patch for a custom resource.
+        if let Some((wanted, have)) = other_uid(&wanted, old).filter(|_| kind.scale().is_none()) {
+            let text =
+                format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {have}");
+            let resource =
+                GroupResource::new(&kind.resource.group, format!("{}/scale", kind.resource.plural));
+            return Err(ApiError::conflict(&resource, &context.info.path_name, text));
+        }
         let tree = into_parent(context, kind, &wanted, old, |_| ())?;
         Ok(UpdatedObject { has_managers: true, ..UpdatedObject::from_patch(tree, old) })
     })
     .await?;
     answer(context, kind, accepted, &written)
+}
+
+/// The uids of a scale and of the object, if the scale is for another object with this name.
+fn other_uid<'a>(scale: &'a Tree, parent: &'a Tree) -> Option<(&'a str, &'a str)> {
+    let [wanted, have] = [scale, parent].map(|tree| tree::str_at(tree, "metadata.uid"));
+    (!wanted.is_empty() && wanted != have).then_some((wanted, have))
 }
 
 /// A parsed patch or apply configuration for a scale.

@@ -470,17 +470,27 @@ pub(super) fn namespace_is_finished(kind: &Kind, tree: &Tree) -> bool {
 
 /// The error for a body with the UID of another object; the message is that of upstream's storage.
 fn other_uid(context: &Context, kind: &Kind, wanted: &str, have: &str) -> ApiError {
+    failed_precondition(kind, &context.key(kind), "UID", (wanted, have))
+}
+
+/// The error of upstream's storage for a field of the metadata that does not have the wanted value.
+pub(super) fn failed_precondition(
+    kind: &Kind,
+    key: &Key,
+    field: &str,
+    (wanted, have): (&str, &str),
+) -> ApiError {
     let text = format!(
-        "StorageError: invalid object, Code: 4, Key: {}, ResourceVersion: 0, AdditionalErrorMsg: Precondition failed: UID in precondition: {wanted}, UID in object meta: {have}",
-        storage_path(kind, context)
+        "StorageError: invalid object, Code: 4, Key: {}, ResourceVersion: 0, AdditionalErrorMsg: Precondition failed: {field} in precondition: {wanted}, {field} in object meta: {have}",
+        storage_path(kind, key)
     );
-    ApiError::conflict(&kind.group_resource, &context.info.path_name, text)
+    ApiError::conflict(&kind.group_resource, &key.name, text)
 }
 
 /// The path of the object in upstream's storage, for its error messages.
-fn storage_path(kind: &Kind, context: &Context) -> String {
-    let namespace = context.namespace();
+fn storage_path(kind: &Kind, key: &Key) -> String {
+    let namespace = &key.namespace;
     let middle = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
     let group = if kind.custom.is_some() { format!("{}/", kind.resource.group) } else { String::new() };
-    format!("/registry/{group}{}/{middle}{}", kind.resource.plural, context.info.path_name)
+    format!("/registry/{group}{}/{middle}{}", kind.resource.plural, key.name)
 }
