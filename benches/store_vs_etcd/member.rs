@@ -80,7 +80,13 @@ async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
         Store::open(Options { member, peering: Some(peering), ..Options::in_dir(dir) }, Seams::system())
             .await?;
     let listener = tokio::net::TcpListener::bind(own).await?;
-    tokio::spawn(serve(store.clone(), listener, server, tokio_util::sync::CancellationToken::new()));
+    tokio::spawn(serve(
+        store.clone(),
+        listener,
+        server,
+        |_, _| false,
+        tokio_util::sync::CancellationToken::new(),
+    ));
     for (other, address) in members().skip(1).filter(|_| member == MemberId(1)) {
         while store.admit(other, address).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -20,4 +20,4 @@ pub use pool::client_network;
 pub use relay::{linger, relay, relay_to_server};
 pub use serving::{Limits, serve, serve_http1, serve_with};
 pub use socket::{Socket, widen_backlog};
-pub use tls::{expiry, forbid_resumption};
+pub use tls::{common_name, expiry, forbid_resumption};

@@ -1,4 +1,4 @@
-//! The lifetime of client certificates. TLS checks it only in a full handshake.
+//! The name and the lifetime of client certificates. TLS checks the lifetime only in a full handshake.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -13,6 +13,12 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 pub fn forbid_resumption(config: &mut ServerConfig) {
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
+}
+
+/// The common name of the subject of a certificate.
+pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    Some(parsed.subject().iter_common_name().next()?.as_str().ok()?.to_owned())
 }
 
 /// When a chain that was verified just now stops being valid. An issuer that has already expired was not needed for that.

@@ -34,6 +34,7 @@ use raft_store::{MemberId, Store};
 use runtime::panics::{restarting, retrying};
 use tokio_util::sync::CancellationToken;
 
+use crate::joining::servers::is_removed_witness;
 use crate::server_token::{self, AcceptedToken};
 
 use contacts::Contacts;
@@ -202,7 +203,10 @@ impl Peers {
         tokio::spawn(async move {
             let serving = restarting("peer-port", stopping, |stop| {
                 let (listener, store, tls) = (listener.try_clone(), served.clone(), tls.clone());
-                async move { serve(store, tokio::net::TcpListener::from_std(listener?)?, tls, stop).await }
+                async move {
+                    serve(store, tokio::net::TcpListener::from_std(listener?)?, tls, is_removed_witness, stop)
+                        .await
+                }
             });
             if let Some(Err(error)) = serving.await {
                 tracing::error!(%error, "failed to serve the peer port");

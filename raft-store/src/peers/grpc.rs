@@ -15,7 +15,7 @@ mod tests;
 use std::time::Duration;
 
 pub use client::Grpc;
-pub use server::serve;
+pub use server::{IsRemoved, serve};
 
 /// The name in every member's certificate.
 pub const PEER_NAME: &str = "peer.kontiki";

@@ -91,8 +91,17 @@ if cmp -s witness-0/witness/pki/peer.pem before.pem; then false; fi
 # A witness is replaced like a server, and never takes the place of one.
 cluster node add --role witness
 shows '*a witness cannot replace a server*' ends 2 k member replace server-1 --with witness-1
+# fetches: prints why a server refuses the certificate of witness-0 a snapshot.
+fetches() {
+    local own=witness-0/witness/pki
+    python3 "$HERE/programs/fetch_request.py" "$(openssl x509 -in $own/peer.pem -noout -subject | grep -o '[0-9]*$')" |
+        outside curl -sS --noproxy '*' --http2 --resolve peer.kontiki:6444:172.30.0.1 --cacert $own/peer-ca.crt --cert $own/peer.pem \
+            -H 'content-type: application/grpc' --data-binary @- -D - https://peer.kontiki:6444/kontiki.peer.v1.Peer/FetchSnapshot
+}
+shows '*grpc-message: *elsewhere*' fetches
 shows 'removed witness witness-0 at*2 voting servers and a witness remain, of which 1 may fail' k member replace witness-0 --with witness-1
 shows '*witness * was removed from the cluster*' cat witness-0/kontiki.log
+shows '*grpc-message: *was%20removed*' fetches
 cluster node remove witness-0
 cluster node remove witness-1
 shows '*2 voting, 0 may fail*TwoVoters*' status_on server-1

@@ -7,11 +7,14 @@ use std::time::Duration;
 use apiserver::signing::{SERVERS, ServerNames};
 use json_tree::{Map, Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Endpoints};
-use raft_store::Store;
+use raft_store::{MemberId, Store};
 use runtime::{Client, Event, PatchKind, Resource, Source, Watch, failure};
 
 /// The annotation of the ConfigMap from the time of three voters until there is only one. Two are then an unfinished repair.
 const HAD_THREE: &str = "kontiki.local/had-three-voters";
+/// With its number, the label of the ConfigMap for each witness that has ever had a vote. It is written while the witness is a
+/// member, so its removal needs no further write, and its certificate ends with it.
+const ADMITTED: &str = "witness.kontiki.local/";
 const NAMESPACE: &str = "kube-system";
 /// Pause after a write has failed.
 const RETRY: Duration = Duration::from_secs(1);
@@ -41,7 +44,7 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
             3.. if !had_three => Some(json!("true")),
             _ => None,
         };
-        let failed = write(&client, stored.as_ref(), changes, mark).await.err();
+        let failed = write(&client, stored.as_ref(), changes, mark, new_witnesses(&store)).await.err();
         if let Some(error) = failed.as_ref().filter(|error| !has_failed && !failure::is_already_exists(error))
         {
             tracing::warn!(%error, "cannot publish the names of this server, retrying");
@@ -62,6 +65,24 @@ pub fn had_three_voters(store: &Store) -> bool {
     let stored = view.find("configmaps", NAMESPACE, SERVERS);
     let stored = stored.and_then(|entry| serde_json::from_slice::<Value>(&entry.object.bytes.read()).ok());
     stored.is_some_and(|stored| stored["metadata"]["annotations"][HAD_THREE].is_string())
+}
+
+/// Whether a witness has had a vote, and is no longer a member.
+pub(crate) fn is_removed_witness(store: &Store, witness: MemberId) -> bool {
+    was_admitted(store, witness) && store.members().iter().all(|member| member.id != witness)
+}
+
+fn was_admitted(store: &Store, witness: MemberId) -> bool {
+    let view = store.view();
+    let stored = view.find("configmaps", NAMESPACE, SERVERS);
+    stored.is_some_and(|entry| entry.object.label(&format!("{ADMITTED}{witness}")).is_some())
+}
+
+/// The labels that the leader has to add.
+fn new_witnesses(store: &Store) -> Map {
+    let voters = store.members().into_iter().filter(|member| member.is_witness && member.is_voter);
+    let new = voters.filter(|member| store.term().is_some() && !was_admitted(store, member.id));
+    new.map(|member| (format!("{ADMITTED}{}", member.id), json!("admitted"))).collect()
 }
 
 /// The names and addresses of all servers. Those of an older version publish only their address, as an endpoint.
@@ -108,13 +129,14 @@ async fn write(
     stored: Option<&ConfigMap>,
     data: Map,
     mark: Option<Value>,
+    labels: Map,
 ) -> Result<(), kube::Error> {
     let resource = Resource::of::<ConfigMap>();
     let written = match stored {
-        _ if data.is_empty() && mark.is_none() => return Ok(()),
+        _ if data.is_empty() && mark.is_none() && labels.is_empty() => return Ok(()),
         Some(_) => {
             let annotations = Map::from_iter(mark.map(|mark| (HAD_THREE.to_owned(), mark)));
-            let patch = json!({"metadata": {"annotations": annotations}, "data": data});
+            let patch = json!({"metadata": {"annotations": annotations, "labels": labels}, "data": data});
             client.patch(&resource, (NAMESPACE, SERVERS, ""), PatchKind::Merge, &patch)
         }
         None => client.create(

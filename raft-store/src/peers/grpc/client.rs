@@ -14,6 +14,7 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
 use super::chunks::{sent, spool};
+use super::rights::Holder;
 use super::streams::Streams;
 use super::{CONNECT_MAX, KEEP_ALIVE, MESSAGE_BYTES_MAX, PEER_NAME};
 use crate::member_id::MemberId;
@@ -22,10 +23,13 @@ use crate::peers::{PeerReply, PeerRequest, Transport, TransportError};
 /// Sends requests to members over gRPC.
 pub struct Grpc {
     tls: TlsConnector,
-    connections: Arc<Mutex<HashMap<String, Arc<Connection>>>>,
+    connections: Arc<Mutex<Connections>>,
     /// The addresses at which servers of other clusters answered. Each is logged once.
     foreign_servers: Arc<Mutex<HashSet<String>>>,
 }
+
+/// By member and address: a new witness may have the address of one that was removed.
+type Connections = HashMap<(MemberId, String), Arc<Connection>>;
 
 struct Connection {
     channel: Channel,
@@ -53,18 +57,20 @@ impl Grpc {
 impl Transport for Grpc {
     fn call(
         &self,
-        _to: MemberId,
+        to: MemberId,
         address: &str,
         request: PeerRequest,
     ) -> BoxFuture<'static, Result<PeerReply, TransportError>> {
         let (tls, connections, address) = (self.tls.clone(), self.connections.clone(), address.to_owned());
         let foreign_servers = self.foreign_servers.clone();
         async move {
-            let known = lock(&connections).get(&address).cloned();
+            let key = (to, address);
+            let address = &key.1;
+            let known = lock(&connections).get(&key).cloned();
             let connection = match known {
                 Some(connection) => connection,
                 None => {
-                    let channel = Box::pin(connected(tls, &address)).await.map_err(|error| {
+                    let channel = Box::pin(connected(tls, to, address)).await.map_err(|error| {
                         if matches!(error, ConnectError::OtherCluster)
                             && lock(&foreign_servers).insert(address.clone())
                         {
@@ -72,9 +78,9 @@ impl Transport for Grpc {
                         }
                         TransportError { reason: error.to_string(), may_have_arrived: false }
                     })?;
-                    lock(&foreign_servers).remove(&address);
+                    lock(&foreign_servers).remove(address);
                     let connection = Arc::new(Connection { channel, streams: Streams::default() });
-                    lock(&connections).insert(address.clone(), connection.clone());
+                    lock(&connections).insert(key.clone(), connection.clone());
                     connection
                 }
             };
@@ -89,7 +95,7 @@ impl Transport for Grpc {
             reply.map_err(|status| {
                 // The next request opens a new connection. If that fails, the request has certainly not arrived.
                 if !(is_aside && (is_refusal(&status) || status.code() == tonic::Code::Unimplemented)) {
-                    lock(&connections).remove(&address);
+                    lock(&connections).remove(&key);
                 }
                 TransportError { reason: status.to_string(), may_have_arrived: !is_refusal(&status) }
             })
@@ -131,7 +137,7 @@ fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     shared.lock().expect("no panic while the lock is held")
 }
 
-async fn connected(tls: TlsConnector, address: &str) -> Result<Channel, ConnectError> {
+async fn connected(tls: TlsConnector, member: MemberId, address: &str) -> Result<Channel, ConnectError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(ConnectError::Transport)?
         .http2_keep_alive_interval(KEEP_ALIVE)
@@ -146,7 +152,11 @@ async fn connected(tls: TlsConnector, address: &str) -> Result<Channel, ConnectE
             let tcp = TcpStream::connect(&to).await?;
             tcp.set_nodelay(true)?;
             let name = ServerName::try_from(PEER_NAME).expect("a name of letters");
-            Ok::<_, std::io::Error>(TokioIo::new(tls.connect(name, tcp).await?))
+            let stream = tls.connect(name, tcp).await?;
+            if !Holder::of(stream.get_ref().1.peer_certificates()).may_answer_for(member) {
+                return Err(std::io::Error::other("a witness with another number answers at this address"));
+            }
+            Ok(TokioIo::new(stream))
         }
     });
     match tokio::time::timeout(CONNECT_MAX, endpoint.connect_with_connector(connector)).await {

@@ -26,8 +26,9 @@ use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::chunks::{sent, spool};
-use super::rights::{Caller, admissible, from_server};
+use super::rights::Holder;
 use super::{CONNECT_MAX, KEEP_ALIVE, MESSAGE_BYTES_MAX};
+use crate::member_id::MemberId;
 use crate::peers::{PeerReply, PeerRequest, Refused, SnapshotDestination};
 use crate::store::Store;
 
@@ -46,6 +47,10 @@ const WARNING_PAUSE: Duration = Duration::from_secs(1);
 /// The largest frame of HTTP/2. With the default of 16 KiB, a batch of entries takes many writes to the socket.
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 
+/// Whether a witness was a member and has been removed. The membership alone cannot tell: a member that lags does not know a new
+/// witness either, and may need its entries.
+pub type IsRemoved = fn(&Store, MemberId) -> bool;
+
 /// Answers members on a listener until `stop` is cancelled. Clients without a certificate of the authority in `tls` are
 /// refused. A panic while connections are accepted continues in the caller, which can then serve again.
 ///
@@ -55,13 +60,17 @@ pub fn serve(
     store: Store,
     listener: TcpListener,
     tls: rustls::ServerConfig,
+    is_removed: IsRemoved,
     stop: CancellationToken,
 ) -> BoxFuture<'static, io::Result<()>> {
     Box::pin(async move {
         // The connections run beside the engine, and end if this future is dropped.
         let stop = stop.child_token();
         let (_ending, runtime) = (stop.clone().drop_guard(), store.runtime().clone());
-        match runtime.spawn(serve_here(store.clone(), listener.into_std()?, tls, stop)).await {
+        match runtime
+            .spawn(serve_here(PeerService { store, is_removed, stop }, listener.into_std()?, tls))
+            .await
+        {
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             served => served?,
         }
@@ -69,20 +78,19 @@ pub fn serve(
 }
 
 fn serve_here(
-    store: Store,
+    service: PeerService,
     listener: std::net::TcpListener,
     mut tls: rustls::ServerConfig,
-    stop: CancellationToken,
 ) -> BoxFuture<'static, io::Result<()>> {
     Box::pin(async move {
         let listener = TcpListener::from_std(listener)?;
+        let stop = service.stop.clone();
         tls.alpn_protocols = vec![b"h2".to_vec()];
         listener::forbid_resumption(&mut tls);
         let (sender, opened) = mpsc::channel(OPENING_MAX);
         let accepting = accept(listener, TlsAcceptor::from(Arc::new(tls)), sender);
         let accepting = stop.clone().run_until_cancelled_owned(accepting).map(Ok);
-        let service = PeerServer::new(PeerService { store, stop: stop.clone() })
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let service = PeerServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let serving = Server::builder()
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .http2_keepalive_timeout(Some(KEEP_ALIVE))
@@ -148,10 +156,10 @@ async fn open(
 struct Connection(TlsStream<Socket>);
 
 impl Connected for Connection {
-    type ConnectInfo = Caller;
+    type ConnectInfo = Holder;
 
-    fn connect_info(&self) -> Caller {
-        Caller::of(self.0.get_ref().1.peer_certificates())
+    fn connect_info(&self) -> Holder {
+        Holder::of(self.0.get_ref().1.peer_certificates())
     }
 }
 
@@ -186,11 +194,13 @@ impl AsyncWrite for Connection {
 #[derive(Clone)]
 struct PeerService {
     store: Store,
+    is_removed: IsRemoved,
     stop: CancellationToken,
 }
 
 impl PeerService {
-    async fn answer(&self, request: PeerRequest) -> Result<PeerReply, Status> {
+    async fn answer(&self, caller: Holder, request: PeerRequest) -> Result<PeerReply, Status> {
+        caller.check(&request, |id| (self.is_removed)(&self.store, id))?;
         let from = request.envelope().map_or(0, |envelope| envelope.from);
         self.store.answer(request).await.map_err(|refused| match refused {
             Refused::Cluster { .. }
@@ -209,11 +219,11 @@ impl PeerService {
 
 /// Returns the reply that belongs to the request. Any other reply is a bug in this member.
 macro_rules! answered {
-    ($self:ident, $name:ident($request:expr)) => {
-        answered!($self, PeerRequest::$name($request), $name)
+    ($self:ident, $name:ident($request:ident)) => {
+        answered!($self, Holder::of_request(&$request), PeerRequest::$name($request.into_inner()), $name)
     };
-    ($self:ident, $request:expr, $name:ident) => {
-        match $self.answer($request).await? {
+    ($self:ident, $caller:expr, $request:expr, $name:ident) => {
+        match $self.answer($caller, $request).await? {
             PeerReply::$name(reply) => Ok(Response::new(reply)),
             _ => Err(Status::internal(OTHER_REPLY)),
         }
@@ -228,7 +238,7 @@ impl Peer for PeerService {
         &self,
         request: Request<wire::AppendRequest>,
     ) -> Result<Response<wire::AppendReply>, Status> {
-        answered!(self, Append(request.into_inner()))
+        answered!(self, Append(request))
     }
 
     type AppendStreamStream = BoxStream<'static, Result<wire::AppendReply, Status>>;
@@ -237,9 +247,10 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<wire::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let step = |(service, mut requests): (Self, Streaming<wire::AppendRequest>)| async move {
+        let caller = Holder::of_request(&request);
+        let step = move |(service, mut requests): (Self, Streaming<wire::AppendRequest>)| async move {
             let Some(request) = requests.message().await? else { return Ok(None) };
-            match service.answer(PeerRequest::Append(request)).await? {
+            match service.answer(caller, PeerRequest::Append(request)).await? {
                 PeerReply::Append(reply) => Ok(Some((reply, (service, requests)))),
                 _ => Err(Status::internal(OTHER_REPLY)),
             }
@@ -250,76 +261,80 @@ impl Peer for PeerService {
     }
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Result<Response<wire::VoteReply>, Status> {
-        answered!(self, Vote(request.into_inner()))
+        answered!(self, Vote(request))
     }
 
     async fn pre_vote(
         &self,
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteReply>, Status> {
-        answered!(self, PeerRequest::PreVote(request.into_inner()), Vote)
+        answered!(self, Holder::of_request(&request), PeerRequest::PreVote(request.into_inner()), Vote)
     }
 
     async fn install_snapshot(
         &self,
         request: Request<Streaming<wire::SnapshotChunk>>,
     ) -> Result<Response<wire::SnapshotReply>, Status> {
+        let caller = Holder::of_request(&request);
         let mut chunks = request.into_inner();
         let first = chunks.message().await?.and_then(|chunk| chunk.part);
         let Some(Part::Offer(offer)) = first else {
             return Err(Status::invalid_argument("the snapshot does not start with an offer"));
         };
+        // Before the snapshot takes space on the disk.
+        let from = offer.envelope.as_ref().map_or(0, |envelope| envelope.from);
+        caller.check_sender(from, |id| (self.is_removed)(&self.store, id))?;
         let body = spool(self.store.receive_snapshot(), chunks).await?;
-        answered!(self, PeerRequest::Snapshot(offer, body), Snapshot)
+        answered!(self, caller, PeerRequest::Snapshot(offer, body), Snapshot)
     }
 
     async fn transfer_leader(
         &self,
         request: Request<wire::TransferRequest>,
     ) -> Result<Response<wire::TransferReply>, Status> {
-        answered!(self, Transfer(request.into_inner()))
+        answered!(self, Transfer(request))
     }
 
     async fn read_index(
         &self,
         request: Request<wire::ReadIndexRequest>,
     ) -> Result<Response<wire::ReadIndexReply>, Status> {
-        answered!(self, ReadIndex(request.into_inner()))
+        answered!(self, ReadIndex(request))
     }
 
     async fn propose(
         &self,
         request: Request<wire::ProposeRequest>,
     ) -> Result<Response<wire::ProposeReply>, Status> {
-        answered!(self, Propose(from_server(request)?))
+        answered!(self, Propose(request))
     }
 
     async fn admit(
         &self,
         request: Request<wire::AdmitRequest>,
     ) -> Result<Response<wire::AdmitReply>, Status> {
-        answered!(self, Admit(admissible(request)?))
+        answered!(self, Admit(request))
     }
 
     async fn remove(
         &self,
         request: Request<wire::RemoveRequest>,
     ) -> Result<Response<wire::RemoveReply>, Status> {
-        answered!(self, Remove(from_server(request)?))
+        answered!(self, Remove(request))
     }
 
     async fn fetch_history(
         &self,
         request: Request<wire::HistoryRequest>,
     ) -> Result<Response<wire::HistoryReply>, Status> {
-        answered!(self, History(from_server(request)?))
+        answered!(self, History(request))
     }
 
     async fn fetch_summary(
         &self,
         request: Request<wire::SummaryRequest>,
     ) -> Result<Response<wire::SummaryReply>, Status> {
-        answered!(self, Summary(request.into_inner()))
+        answered!(self, Summary(request))
     }
 
     type FetchSnapshotStream = BoxStream<'static, Result<wire::SnapshotChunk, Status>>;
@@ -328,8 +343,9 @@ impl Peer for PeerService {
         &self,
         request: Request<wire::FetchRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+        let caller = Holder::of_request(&request);
         let request = PeerRequest::Fetch(request.into_inner(), SnapshotDestination::nowhere());
-        match self.answer(request).await? {
+        match self.answer(caller, request).await? {
             PeerReply::Fetch(body) => {
                 let chunks = sent(wire::SnapshotOffer::default(), body);
                 Ok(Response::new(chunks.map(Ok).boxed()))

@@ -17,6 +17,9 @@ use crate::peers::{Begin, PeerRequest, Peering, Transport as _, message};
 use crate::tests::fixture::{applied, content, put};
 use crate::{Limits, MemberId, Options, Seams, Store};
 
+/// The number in each certificate. It counts only in that of a witness.
+const WITNESS: u64 = 8;
+
 /// A peer authority.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
@@ -37,6 +40,7 @@ impl Authority {
     fn issue(&self, names: &[&str]) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         let mut params = CertificateParams::new(names).expect("a name");
+        params.distinguished_name.push(rcgen::DnType::CommonName, format!("member:{WITNESS}"));
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate().expect("randomness");
@@ -60,10 +64,14 @@ impl Authority {
     }
 
     fn server(&self) -> rustls::ServerConfig {
+        self.server_named(&[PEER_NAME])
+    }
+
+    fn server_named(&self, names: &[&str]) -> rustls::ServerConfig {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()), provider.clone()).build();
-        let (chain, key) = self.issue(&[PEER_NAME]);
+        let (chain, key) = self.issue(names);
         rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
@@ -99,8 +107,12 @@ async fn start_with(authority: &Authority, member: u64, begin: Begin, limits: Li
         Options { member: MemberId(member), peering: Some(peering), limits, ..Options::in_dir(data.path()) };
     let store = Store::open(options, Seams::system()).await.expect("an empty directory");
     let stop = CancellationToken::new();
-    tokio::spawn(serve(store.clone(), listener, authority.server(), stop.clone()));
+    tokio::spawn(serve(store.clone(), listener, authority.server(), is_removed, stop.clone()));
     Running { store, address, stop, _data: data }
+}
+
+fn is_removed(store: &Store, _: MemberId) -> bool {
+    content(store, "removed").is_some()
 }
 
 fn admission(from: u64, address: &str) -> PeerRequest {
@@ -132,6 +144,52 @@ async fn the_certificate_of_a_witness_allows_no_write_and_no_change_of_other_mem
     }
     let read = message::ReadIndexRequest { envelope: envelope_only, ..Default::default() };
     witness.call(MemberId(1), &server.address, PeerRequest::ReadIndex(read)).await.expect("it is a member");
+    server.store.shutdown().await;
+    server.stop.cancel();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_witness_speaks_only_for_itself_and_only_until_it_is_removed() {
+    let authority = Authority::new();
+    let server = start(&authority, 1, Begin::NewCluster).await;
+    let names = [PEER_NAME, WITNESS_NAME];
+    let witness = Grpc::new(authority.client_named(&authority, &names));
+    let requests = |from: u64| {
+        let sender = message::Envelope { cluster: "test".into(), from, to: 1 };
+        let envelope = || Some(sender.clone());
+        let newcomer = proto::store::Member { id: from, address: server.address.clone(), is_witness: true };
+        let fetch = message::FetchRequest { envelope: envelope(), ..Default::default() };
+        [
+            PeerRequest::Append(message::AppendRequest { envelope: envelope(), ..Default::default() }),
+            PeerRequest::Vote(message::VoteRequest { envelope: envelope(), ..Default::default() }),
+            PeerRequest::PreVote(message::VoteRequest { envelope: envelope(), ..Default::default() }),
+            PeerRequest::Transfer(message::TransferRequest { envelope: envelope(), ..Default::default() }),
+            PeerRequest::Summary(message::SummaryRequest { envelope: envelope(), ..Default::default() }),
+            PeerRequest::Fetch(fetch, crate::peers::SnapshotDestination::nowhere()),
+            crate::peers::admission(sender.clone(), newcomer),
+        ]
+    };
+    applied(&server.store, put("removed", "")).await;
+    for (from, why) in [(2, "certificate of a witness"), (WITNESS, "was removed")] {
+        for request in requests(from) {
+            let refused = witness.call(MemberId(1), &server.address, request).await.expect_err(why);
+            assert!(refused.reason.contains(why), "{refused}");
+        }
+    }
+    let read = |from| {
+        let envelope = Some(message::Envelope { cluster: "test".into(), from, to: 1 });
+        PeerRequest::ReadIndex(message::ReadIndexRequest { envelope, ..Default::default() })
+    };
+    witness.call(MemberId(1), &server.address, read(WITNESS)).await.expect("it may learn of its removal");
+    witness.call(MemberId(1), &server.address, read(2)).await.expect_err("it would move another member");
+
+    // Its key does not get what is sent to another member at its address.
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = listener.local_addr().expect("bound").to_string();
+    let tls = authority.server_named(&names);
+    tokio::spawn(serve(server.store.clone(), listener, tls, is_removed, server.stop.clone()));
+    let sent = Grpc::new(authority.client(&authority)).call(MemberId(1), &address, read(2)).await;
+    assert!(sent.is_err_and(|error| error.reason.contains("another number") && !error.may_have_arrived));
     server.store.shutdown().await;
     server.stop.cancel();
 }
@@ -267,7 +325,13 @@ async fn a_panic_of_the_accept_loop_reaches_the_caller_which_serves_the_same_por
     let address = socket.local_addr().expect("bound").to_string();
     let attempt = || {
         let listener = TcpListener::from_std(socket.try_clone().expect("a socket")).expect("a runtime");
-        tokio::spawn(serve(member.store.clone(), listener, authority.server(), member.stop.clone()))
+        tokio::spawn(serve(
+            member.store.clone(),
+            listener,
+            authority.server(),
+            is_removed,
+            member.stop.clone(),
+        ))
     };
     // They wait in the backlog, so the loop gets too many at once. On a busy machine, the handshakes of connections that arrive
     // one by one would time out before there are enough.
