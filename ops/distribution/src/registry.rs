@@ -14,7 +14,7 @@ use reqwest::{Client, RequestBuilder, Response, Url};
 use sha2::{Digest as _, Sha256};
 use values::percent::component;
 
-use crate::addresses::{self, RemoteOnly};
+use crate::addresses::{self, Reach, Within};
 
 /// The time for all requests about one name, and for one connection. A pull waits for them.
 const RESOLVE_MAX: Duration = Duration::from_secs(10);
@@ -42,8 +42,8 @@ pub struct Resolver {
     /// The hosts in registries.yaml.
     named: Vec<String>,
     proxies: Proxies,
-    /// One for each of the TLS settings in registries.yaml, with and without local addresses, from its first use on.
-    clients: Mutex<Vec<(RegistryTls, bool, Client)>>,
+    /// One for each of the TLS settings in registries.yaml, and for each reach, from its first use on.
+    clients: Mutex<Vec<(RegistryTls, Reach, Client)>>,
 }
 
 /// The requests to one registry or mirror.
@@ -52,6 +52,12 @@ struct Session<'a> {
     tls: &'a RegistryTls,
     /// The URL of the manifest.
     url: Url,
+}
+
+/// The answer to the challenge of one host.
+enum Grant<'a> {
+    Token(String),
+    Password(&'a RegistryLogin),
 }
 
 /// What a registry has said about a name.
@@ -137,17 +143,24 @@ impl Resolver {
         known: &[String],
     ) -> Result<(String, Vec<String>), Failure> {
         let session = Session { resolver: self, tls: &source.tls, url: Url::parse(&source.url)? };
-        let (mut response, mut token, mut basic) =
-            (session.manifest(Method::HEAD, None, None).await?, None, None);
-        // As on a node, credentials go only to their host and to the token service that it names.
-        if response.status() == StatusCode::UNAUTHORIZED && response.url().origin() == session.url.origin() {
+        let mut response = session.manifest(Method::HEAD, &[]).await?;
+        let mut grants: Vec<(Url, Grant<'_>)> = Vec::new();
+        // A host to which the registry redirects may have a challenge of its own. Each host is answered once.
+        while response.status() == StatusCode::UNAUTHORIZED && grants.len() <= REDIRECTS_MAX {
+            let origin = response.url().origin();
+            if grants.iter().any(|(answered, _)| answered.origin() == origin) {
+                break;
+            }
+            // As on a node, credentials go only to their host and to the token service that it names.
+            let login = login.filter(|_| origin == session.url.origin());
             let challenges = response.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
             let challenge = challenges.filter_map(|value| value.to_str().ok()).find_map(bearer_challenge);
-            match challenge {
-                Some(challenge) => token = Some(session.token(&challenge, login).await?),
-                None => basic = Some(login.ok_or(Failure::Refused)?),
-            }
-            response = session.manifest(Method::HEAD, token.as_deref(), basic).await?;
+            let grant = match challenge {
+                Some(challenge) => Grant::Token(session.token(&challenge, login).await?),
+                None => Grant::Password(login.ok_or(Failure::Refused)?),
+            };
+            grants.push((response.url().clone(), grant));
+            response = session.manifest(Method::HEAD, &grants).await?;
         }
         if response.status() != StatusCode::METHOD_NOT_ALLOWED {
             let named = checked(response)?.headers().get("docker-content-digest").cloned();
@@ -158,7 +171,7 @@ impl Resolver {
                 return Ok((digest.clone(), Vec::new()));
             }
         }
-        let response = checked(session.manifest(Method::GET, token.as_deref(), basic).await?)?;
+        let response = checked(session.manifest(Method::GET, &grants).await?)?;
         let bytes = body(response, manifest::BYTES_MAX).await?;
         // A proxy may respond with a page of its own.
         let root = manifest::Manifest::parse(&bytes).map_err(Failure::Away)?;
@@ -168,10 +181,9 @@ impl Resolver {
         Ok((digest, new))
     }
 
-    fn client(&self, tls: &RegistryTls, allows_local: bool) -> Result<Client, Failure> {
+    fn client(&self, tls: &RegistryTls, reach: Reach) -> Result<Client, Failure> {
         let mut clients = self.clients.lock().expect("no panic while held");
-        if let Some((.., client)) =
-            clients.iter().find(|(settings, local, _)| settings == tls && *local == allows_local)
+        if let Some((.., client)) = clients.iter().find(|(settings, own, _)| settings == tls && *own == reach)
         {
             return Ok(client.clone());
         }
@@ -179,16 +191,16 @@ impl Resolver {
             Some(file) => reqwest::Certificate::from_pem_bundle(&std::fs::read(file)?)?,
             None => Vec::new(),
         };
-        let client = match self.builder(tls, allows_local)?.tls_certs_merge(roots.clone()).build() {
+        let client = match self.builder(tls, reach)?.tls_certs_merge(roots.clone()).build() {
             Ok(client) => client,
             // The host has no CA certificates.
-            Err(_) => self.builder(tls, allows_local)?.tls_certs_only(roots).build()?,
+            Err(_) => self.builder(tls, reach)?.tls_certs_only(roots).build()?,
         };
-        clients.push((tls.clone(), allows_local, client.clone()));
+        clients.push((tls.clone(), reach, client.clone()));
         Ok(client)
     }
 
-    fn builder(&self, tls: &RegistryTls, allows_local: bool) -> Result<reqwest::ClientBuilder, Failure> {
+    fn builder(&self, tls: &RegistryTls, reach: Reach) -> Result<reqwest::ClientBuilder, Failure> {
         let builder = Client::builder().no_proxy().connect_timeout(CONNECT_MAX).pool_max_idle_per_host(0);
         let builder = builder.redirect(reqwest::redirect::Policy::none());
         let mut builder =
@@ -201,37 +213,28 @@ impl Resolver {
         for proxy in http.iter().map(reqwest::Proxy::http).chain(https.iter().map(reqwest::Proxy::https)) {
             builder = builder.proxy(proxy?.no_proxy(reqwest::NoProxy::from_string(exceptions)));
         }
-        if !allows_local {
-            let proxies = http.iter().chain(https).filter_map(|proxy| addresses::proxy_host(proxy)).collect();
-            builder = builder.dns_resolver(RemoteOnly { proxies });
-        }
-        Ok(builder)
+        let proxies = http.iter().chain(https).filter_map(|proxy| addresses::proxy_host(proxy)).collect();
+        Ok(builder.dns_resolver(Within { reach, proxies }))
     }
 }
 
 impl Session<'_> {
     /// Every request begins here, so that its address is checked.
     fn request(&self, method: Method, target: Url) -> Result<RequestBuilder, Failure> {
-        let allows_local =
-            addresses::check(&self.resolver.named, &self.url, &target).map_err(Failure::Away)?;
-        Ok(self.resolver.client(self.tls, allows_local)?.request(method, target))
+        let reach = addresses::check(&self.resolver.named, &self.url, &target).map_err(Failure::Away)?;
+        Ok(self.resolver.client(self.tls, reach)?.request(method, target))
     }
 
-    /// Follows redirects. Only the registry itself gets the credential.
-    async fn manifest(
-        &self,
-        method: Method,
-        token: Option<&str>,
-        login: Option<&RegistryLogin>,
-    ) -> Result<Response, Failure> {
+    /// Follows redirects. Each host gets only the answer to its own challenge.
+    async fn manifest(&self, method: Method, grants: &[(Url, Grant<'_>)]) -> Result<Response, Failure> {
         let mut target = self.url.clone();
         for _ in 0..=REDIRECTS_MAX {
             let request = self.request(method.clone(), target.clone())?;
             let request = request.header(header::ACCEPT, manifest::MEDIA_TYPES.join(", "));
-            let request = match token {
-                _ if target.origin() != self.url.origin() => request,
-                Some(token) => request.bearer_auth(token),
-                None => with_password(request, login),
+            let request = match grants.iter().find(|(host, _)| host.origin() == target.origin()) {
+                Some((_, Grant::Token(token))) => request.bearer_auth(token),
+                Some((_, Grant::Password(login))) => with_password(request, Some(login)),
+                None => request,
             };
             let response = send(request).await?;
             let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
@@ -367,11 +370,48 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_refusal_differs_from_an_outage() {
+    async fn serve(router: axum::Router) -> std::net::SocketAddr {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(respond)).into_future());
+        tokio::spawn(axum::serve(listener, router).into_future());
+        address
+    }
+
+    #[tokio::test]
+    async fn a_redirect_leads_only_to_an_allowed_host_and_without_the_login() {
+        let requests = std::sync::Arc::new(Mutex::new(0));
+        let counter = requests.clone();
+        let counting = move |request: axum::extract::Request| {
+            *counter.lock().unwrap() += 1;
+            respond(request)
+        };
+        let back = serve(axum::Router::new().fallback(counting)).await;
+        let redirect = move |uri: http::Uri| async move {
+            axum::response::Redirect::temporary(&format!("http://{back}{uri}"))
+        };
+        let front = serve(axum::Router::new().fallback(redirect)).await;
+        let mut resolver = Resolver::new(Some(ImageSources::default()), Proxies::default());
+        let name = |image: &str| ImageName::parse(&format!("{front}/{image}:1")).unwrap();
+        resolver.named.push(front.to_string());
+        assert_eq!(resolver.resolve(&name("public"), &[], &[]).await.0, Answer::Away);
+        assert_eq!(*requests.lock().unwrap(), 0);
+        resolver.named.push(back.to_string());
+        assert!(matches!(
+            resolver.resolve(&name("public"), &[], &[]).await.0,
+            Answer::Found { login: None, .. }
+        ));
+        assert_eq!(resolver.resolve(&name("private"), &[login("ann")], &[]).await.0, Answer::Refused);
+    }
+
+    fn login(user: &str) -> PullLogin {
+        let login =
+            RegistryLogin { username: user.into(), password: user.into(), ..RegistryLogin::default() };
+        PullLogin { login, secret: user.into(), hash: user.into() }
+    }
+
+    #[tokio::test]
+    async fn a_refusal_differs_from_an_outage() {
+        let address = serve(axum::Router::new().fallback(respond)).await;
         let mut resolver = Resolver::new(Some(ImageSources::default()), Proxies::default());
         let public = ImageName::parse(&format!("{address}/public:1")).unwrap();
         assert_eq!(resolver.resolve(&public, &[], &[]).await.0, Answer::Away);
@@ -397,15 +437,6 @@ mod tests {
             ("busy:1", "ann", Answer::Away),
             ("page:1", "", Answer::Away),
         ] {
-            let login = |user: &str| PullLogin {
-                login: RegistryLogin {
-                    username: user.into(),
-                    password: user.into(),
-                    ..RegistryLogin::default()
-                },
-                secret: user.into(),
-                hash: user.into(),
-            };
             let (name, logins) =
                 (ImageName::parse(&format!("{address}/{image}")), users.split_whitespace().map(login));
             assert_eq!(
