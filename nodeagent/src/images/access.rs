@@ -1,8 +1,8 @@
 //! Which pods may use an image that is already on the node.
 //!
 //! An image that was pulled with credentials is available to pods that have the same credentials, or the same pull secret.
-//! Other pods have to prove to the registry that they may pull it. Images that the agent did not pull are available to
-//! all pods, for example those that were loaded from an archive.
+//! Other pods have to prove to the registry that they may pull it. Names that the agent did not pull are available to
+//! all pods, for example those that were loaded from an archive, also if it has pulled the same image from another repository.
 //!
 //! Upstream: `pkg/kubelet/images/pullmanager`.
 
@@ -123,8 +123,18 @@ impl Ledger {
                     PullRecord { .. } => Access::WithCredentials,
                 });
             }
-            let is_pulled = !self.state.all::<PullRecord>(&format!("{}/", image.id))?.is_empty()
-                || !self.state.all::<PullIntent>(&format!("{}#", reference::listed(full)))?.is_empty();
+            let listed = reference::listed(full);
+            // A pull of a tag also creates the name with the digest.
+            let by_digest = listed.contains('@');
+            let repository = reference::repository(full);
+            let creates_it = |(key, _): &(String, PullIntent)| {
+                let name = key.rsplit_once('#').map_or(key.as_str(), |(name, _)| name);
+                name == listed || (by_digest && reference::repository(name) == repository)
+            };
+            // Without a name of its own, the pod has used the id of the image, which reaches it in every repository.
+            let has_name = image.repo_tags.iter().chain(&image.repo_digests).any(|name| *name == listed);
+            let is_pulled = self.state.all::<PullIntent>(&repository)?.iter().any(creates_it)
+                || (!has_name && !self.state.all::<PullRecord>(&format!("{}/", image.id))?.is_empty());
             Ok(if is_pulled { Access::AskRegistry } else { Access::Everyone })
         };
         read().unwrap_or_else(|error| {
@@ -229,4 +239,31 @@ fn merge(old: Option<&PullRecord>, credential: Option<Credential>, now: i64) -> 
 
 fn record_key(image_id: &str, repository: &str) -> String {
     format!("{image_id}/{repository}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_loaded_name_stays_open_after_a_pull_of_the_same_image() {
+        let dir = tempfile::tempdir().unwrap();
+        let ledger = Ledger { state: State::open(dir.path()).await, next: std::sync::Arc::default() };
+        let image = Image {
+            id: "sha256:1".to_owned(),
+            repo_tags: ["a.io/loaded:1", "b.io/private:1", "c.io/running:1"].map(str::to_owned).into(),
+            repo_digests: vec!["c.io/running@sha256:2".to_owned()],
+            ..Image::default()
+        };
+        let record = PullRecord::default();
+        ledger.state.put(&record_key(&image.id, "b.io/private"), Some(&record)).await.unwrap();
+        let _running =
+            [ledger.begin("c.io/running:1").await.unwrap(), ledger.begin("a.io/loaded:2").await.unwrap()];
+        assert_eq!(ledger.access(&image, "a.io/loaded:1"), Access::Everyone);
+        for name in
+            ["b.io/private:1", "c.io/running:1", "c.io/running@sha256:2", "sha256:1", "d.io/other@sha256:2"]
+        {
+            assert_eq!(ledger.access(&image, name), Access::AskRegistry, "{name}");
+        }
+    }
 }

@@ -98,9 +98,10 @@ impl Keeper {
     ) -> Result<(), ContentError> {
         // A transfer is dropped only after its lease exists, so each upload is counted.
         let (_transfer, of_all, of_uploader) = self.transfers.begin(Some(uploader), blob.size);
-        let mut others = self.upload_leases(uploader).await?;
-        others.retain(|(_, other)| other.digest != blob.digest);
-        let sizes = others.iter().map(|(_, other)| other.size).chain([of_uploader]);
+        let leases = self.upload_leases(uploader).await?.into_iter();
+        let others =
+            BTreeSet::from_iter(leases.map(|(_, other)| other).filter(|other| other.digest != blob.digest));
+        let sizes = others.iter().map(|other| other.size).chain([of_uploader]);
         if sizes.fold(blob.size, u64::saturating_add) > bytes_max || others.len() >= UPLOADS_MAX {
             return Err(ContentError::NoRoom(format!(
                 "the unfinished pushes of the namespace would have more than {bytes_max} bytes or {UPLOADS_MAX} \
@@ -109,7 +110,10 @@ impl Keeper {
         }
         self.check_disk(blob.size.saturating_add(of_all)).await?;
         let _written = self.store.write(blob, chunks).await?;
-        let hash = content::digest(Sha256::new_with_prefix(format!("{uploader} {}", blob.digest)));
+        // The expiry of a lease cannot be changed, and a push beside this one may rely on the lease that exists. An upload in
+        // another hour therefore adds a lease.
+        let hour = Timestamp::now().as_second() / 3600;
+        let hash = content::digest(Sha256::new_with_prefix(format!("{uploader} {} {hour}", blob.digest)));
         let id = format!("kontiki-upload-{}", &hash[hash.len() - 48..]);
         let labels = [
             (UPLOADER, uploader.to_owned()),
@@ -118,10 +122,10 @@ impl Keeper {
             (FLAT, "true".to_owned()),
             (EXPIRY, (Timestamp::now() + UPLOAD_KEPT).to_string()),
         ];
-        // The time of a lease cannot be changed.
-        self.store.delete_lease(&id).await?;
         self.store.create_lease(&id, labels.map(|(key, value)| (key.to_owned(), value)).into()).await?;
-        Ok(self.store.hold(&id, CONTENT, &blob.digest).await?)
+        // If another push has ended the upload meanwhile, its image keeps the blob.
+        Ok(content::unless(tonic::Code::NotFound, self.store.hold(&id, CONTENT, &blob.digest).await)
+            .map(drop)?)
     }
 
     /// Forgets the uploads that have become parts of an image.

@@ -3,7 +3,7 @@
 //! | File | Written by |
 //! |---|---|
 //! | `index.json` | all writers of OCI layouts, and `docker save` from version 25 |
-//! | `manifest.json` with a list | `docker save` before that, and `podman save` |
+//! | `manifest.json` with a list | `docker save` before that, `podman save`, and `apko build` |
 //! | `manifest.json` with a manifest | the transport `dir` of Podman and Skopeo |
 //!
 //! Upstream: `github.com/moby/moby/image/tarexport`, `github.com/containers/image/v5/docker/internal/tarfile`.
@@ -89,7 +89,10 @@ pub(crate) fn images(
 /// The index comes first, because only it has all platforms and the digests of the registry. The result is not empty.
 fn list(reader: &mut Reader<'_>) -> Result<Listing, Fault> {
     let (index, manifest) = (read(reader, "index.json")?, read(reader, "manifest.json")?);
-    let mut listing = index.as_deref().map(of_index).transpose()?.unwrap_or_default();
+    // apko adds an index to the list of Docker, without the names and directories of a layout. containerd ignores it, too.
+    let is_list = manifest.as_ref().is_some_and(|bytes| bytes.trim_ascii_start().starts_with(b"["));
+    let is_layout = !is_list || reader.files.find("oci-layout")?.is_some();
+    let mut listing = index.as_deref().filter(|_| is_layout).map(of_index).transpose()?.unwrap_or_default();
     match &manifest {
         _ if !listing.labels.is_empty() => {}
         Some(bytes) if bytes.trim_ascii_start().starts_with(b"{") => {

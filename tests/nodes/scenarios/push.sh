@@ -43,6 +43,19 @@ assert (image["layers"], len(image["sentLayers"])) == (2, 1) and image["sentByte
 prints second
 shows '*0 of 2 layers, 0 B of *' ends 0 image push "$work/site.tar"
 
+# Pushes at the same time share their new layers.
+for round in 1 2 3; do
+    build "round-$round"
+    pushes=()
+    for name in a b c d e; do
+        image push -q --name "parallel-$name:1" "$work/site.tar" >/dev/null &
+        pushes+=($!)
+    done
+    for push in "${pushes[@]}"; do wait "$push"; done
+done
+for name in a b c d e; do "$KONTIKI" image remove -n shop "parallel-$name:1" >/dev/null; done
+build second
+
 # A damaged archive changes nothing.
 before=$(image list -o json)
 head -c 100000 "$work/site.tar" >"$work/cut.tar"

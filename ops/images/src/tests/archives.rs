@@ -70,6 +70,14 @@ fn the_old_form_of_docker_has_links_and_compressed_layers() {
 }
 
 #[test]
+fn an_index_beside_the_list_of_docker_counts_only_in_a_layout() {
+    let absent = Sample::default().image("linux/amd64", &["other"]);
+    let sample = saved(["1/layer.tar", "2.tar", "2.tar"]).listing(&[named(&absent, "r.io/c:1")]);
+    check(&sample.tar(), "docker.io/library/a:1 2+2; r.io/b:latest 2+2");
+    check(&sample.file("oci-layout", "{}").tar(), "exit 10…is missing");
+}
+
+#[test]
 fn an_index_keeps_its_digest_without_attestations_and_absent_platforms() {
     let mut sample = Sample::default();
     let without_blobs = sample.image("linux/s390x", &["s390x"]);
