@@ -298,7 +298,7 @@ fn prepare_first(dir: &Path, segment_bytes: usize) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         segment => {
             let mut position = FramePosition::default();
-            segment?.read(&mut position, |_, _| {})?;
+            segment?.read(&mut position, |_, _| Ok(()))?;
             position != FramePosition::default()
         }
     };
@@ -412,12 +412,17 @@ impl Replay {
         Self { log: MemBackend::default(), marks, end, spans: SpanIndex::default() }
     }
 
-    fn take(&mut self, frames: FrameRange, ops: Vec<Op>) {
-        self.spans.note(frames, &ops);
+    fn take(&mut self, frames: FrameRange, ops: Vec<Op>) -> io::Result<()> {
         for op in ops {
+            // A checksum shows that a frame is as it was written, and not that the writer was right.
+            if self.log.would_leave_gap(&op) {
+                return Err(damaged("entries are missing in the middle of the log"));
+            }
+            self.spans.note(frames, std::slice::from_ref(&op));
             note(&op, &mut self.marks, &mut self.end);
             self.log.apply(op);
         }
+        Ok(())
     }
 }
 

@@ -40,6 +40,12 @@ impl MemBackend {
         }
     }
 
+    /// Whether the operation appends records that do not continue the log.
+    pub(super) fn would_leave_gap(&self, op: &Op) -> bool {
+        let Op::Append(records) = op else { return false };
+        self.records.back().zip(records.first()).is_some_and(|(last, first)| last.index + 1 != first.index)
+    }
+
     /// The records of a range.
     pub(super) fn range(&self, indexes: &Range<u64>) -> Vec<Record> {
         let first = self.records.partition_point(|record| record.index < indexes.start);

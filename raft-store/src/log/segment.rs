@@ -126,12 +126,12 @@ impl Segment {
     pub(super) fn read(
         &mut self,
         position: &mut FramePosition,
-        mut take: impl FnMut(FrameRange, Vec<Op>),
+        mut take: impl FnMut(FrameRange, Vec<Op>) -> io::Result<()>,
     ) -> io::Result<()> {
         let bytes = read_at(&self.file, 0, self.bytes)?;
         self.offset = 0;
         while let Some((next, ops, length)) = frame::read(&bytes.slice(self.offset..), *position)? {
-            take(self.frames(length, *position), ops);
+            take(self.frames(length, *position), ops)?;
             *position = next;
             self.offset += length;
         }

@@ -73,6 +73,18 @@ fn an_incomplete_frame_does_not_affect_others() {
 }
 
 #[test]
+fn a_gap_behind_valid_checksums_is_damage() {
+    let dir = written(5);
+    let mut log = opened(&dir);
+    let mut bytes = Vec::new();
+    frame::write(&mut bytes, log.position, &append(7));
+    log.active.write(&bytes).expect("writable");
+    drop(log);
+    let error = DiskLog::open(&raft(&dir)).err().expect("entries 5 and 6 are missing");
+    assert!(error.to_string().contains("entries are missing"), "{error}");
+}
+
+#[test]
 fn a_batch_larger_than_a_segment_is_kept() {
     let dir = written(5);
     let mut log = opened(&dir);
