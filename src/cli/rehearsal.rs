@@ -15,7 +15,7 @@ use kontiki_backup::{history, selection};
 use kontiki_cluster::data_dir;
 use kontiki_cluster::rehearsal::{ClusterCopy, Original, VolumeData};
 use kontiki_volumes::backups::Password;
-use kontiki_volumes::inventory::State;
+use kontiki_volumes::inventory::StoredObjects;
 use kontiki_volumes::operations::restored::{Restored, VolumeRestore};
 
 use self::choices::ClusterPlan;
@@ -45,7 +45,7 @@ pub(super) struct Source {
     pub(super) highest: raft_store::Revision,
     pub(super) keys: Option<Keys>,
     /// The objects, with the keys that decrypt them.
-    pub(super) state: State,
+    pub(super) state: StoredObjects,
     keyring: Option<access::seal::Keyring>,
     from: PathBuf,
     at: Moment,
@@ -90,7 +90,7 @@ impl Source {
         keys.iter().try_for_each(|keys| keys.check(loaded.state.view()))?;
         let keyring = || keys.as_ref().map(Keys::keyring).transpose();
         let (state, keyring) =
-            (State::new(loaded.state.view().clone(), keyring()?.map(Into::into)), keyring()?);
+            (StoredObjects::new(loaded.state.view().clone(), keyring()?.map(Into::into)), keyring()?);
         Ok(Self {
             loaded,
             highest,

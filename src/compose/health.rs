@@ -10,7 +10,7 @@ use kontiki_cluster::keys::rotation::Keys;
 use kontiki_cluster::peers::Peers;
 use kontiki_health::status::{Reporter, ServerParts};
 use kontiki_volumes::backups;
-use kontiki_volumes::inventory::State;
+use kontiki_volumes::inventory::StoredObjects;
 use values::metrics::Text;
 
 use super::ServerConfig;
@@ -46,7 +46,7 @@ impl Host for WithVolumes {
     fn metrics(&self, out: &mut Text) {
         self.0.metrics(out);
         if let Some(keys) = &self.1 {
-            backups::write_metrics(&State::new(keys.store.view(), Some(keys.keyring.clone())), out);
+            backups::write_metrics(&StoredObjects::new(keys.store.view(), Some(keys.keyring.clone())), out);
         }
     }
 

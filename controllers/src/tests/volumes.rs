@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use api_objects::copies::{self, Place};
+use api_objects::copies::{self, VolumeCopy};
 use api_objects::directories::{PROVISIONED_BY, PROVISIONER, USED};
 use api_objects::provisioning::SELECTED_NODE;
 use api_objects::tree::str_at;
@@ -216,7 +216,7 @@ async fn a_copy_is_created_and_enlarged_within_the_room_of_its_node() {
     let _leading = lead(&api, &[Controller::VolumeBinder]);
     ["data", "other"].into_iter().for_each(|name| request(name, "2Gi"));
     pass(10).await;
-    assert_eq!(Place::of(&volume()).and_then(|place| place.copy).as_deref(), Some(copies::FIRST));
+    assert_eq!(VolumeCopy::of(&volume()).and_then(|place| place.copy).as_deref(), Some(copies::FIRST));
 
     request("data", "3Gi");
     pass(10).await;

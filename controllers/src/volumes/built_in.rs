@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_objects::copies::{self, Place};
+use api_objects::copies::{self, VolumeCopy};
 use api_objects::directories::{self, HOSTNAME};
 use api_objects::provisioning::{self, SELECTED_NODE};
 use api_objects::tree::{set, str_at};
@@ -72,7 +72,7 @@ impl Binder {
         (mut tree, mut volume): (Value, Value),
         size: &str,
     ) -> Result<Next, kube::Error> {
-        if Place::of(&volume).is_some_and(|place| place.copy.is_some()) {
+        if VolumeCopy::of(&volume).is_some_and(|place| place.copy.is_some()) {
             return self.enlarge_copy(claim, &tree, &volume).await;
         }
         set(&mut volume, "spec.capacity.storage", size);

@@ -1,7 +1,7 @@
 //! Decides about the volume of a claim of the built-in provisioner, after the scheduler has chosen the node. Pure functions
 //! over JSON trees.
 
-use api_objects::copies::{self, Place, Space};
+use api_objects::copies::{self, Space, VolumeCopy};
 use api_objects::directories::{PROVISIONER, annotation};
 use api_objects::provisioning::{self, FILLED_BY, SELECTED_NODE};
 use api_objects::tree::str_at;
@@ -78,7 +78,7 @@ pub(super) fn step(claim: &Value, facts: &Facts<'_>) -> Provision {
 }
 
 fn of_clone(name: &str, source: Option<&Value>) -> Event {
-    let why = match source.map(Place::of) {
+    let why = match source.map(VolumeCopy::of) {
         Some(Some(_)) => return normal("Provisioning", format!("waiting for a copy of the claim {name}")),
         Some(None) => "its volume is not a built-in one; use its storage class, or copy the files",
         None => "it does not exist or is not bound yet",
@@ -92,7 +92,9 @@ mod tests {
 
     fn outcome(claim: &Value, facts: &Facts<'_>) -> String {
         match step(claim, facts) {
-            Provision::Create(volume) => format!("create {}", Place::of(&volume).expect("valid").directory()),
+            Provision::Create(volume) => {
+                format!("create {}", VolumeCopy::of(&volume).expect("valid").directory())
+            }
             Provision::Reschedule(event) => {
                 format!("again: {}", event.map_or(String::new(), |one| one.message))
             }

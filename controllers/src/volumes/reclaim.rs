@@ -3,7 +3,7 @@
 //!
 //! Each step follows from the volume's present reference and policy, and each write requires the version that was read.
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::{self, RECLAIMING, RELEASED, UNUSED, annotation};
 use api_objects::tree::str_at;
 use jiff::{SignedDuration, Timestamp};
@@ -50,7 +50,7 @@ pub(super) fn step(volume: &Value, claim: Option<&Value>, node: Option<&Value>, 
         return if is_recent { Reclaim::Wait } else { Reclaim::Delete };
     };
     // A volume with another name or path has no directory that the node would delete.
-    if Place::of(volume).is_none() {
+    if VolumeCopy::of(volume).is_none() {
         return Reclaim::Delete;
     }
     let release = directories::release(volume, str_at(node, "metadata.name"));
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn the_node_is_told_about_a_copy_but_not_about_a_foreign_path() {
         let mut volume = released();
-        Place::parse("pvc-a_a1").unwrap().assign(&mut volume, "n");
+        VolumeCopy::parse("pvc-a_a1").unwrap().assign(&mut volume, "n");
         let (_, marked) = written(&volume, None, &node("1", ""));
         assert_eq!(written(&marked, None, &node("1", "")).0, Some(json!("pvc-a")));
         set(&mut volume, "spec.local.path", "/data");

@@ -24,7 +24,7 @@ pub const FULL: &str = "kontiki.local/full-volumes";
 /// Annotation of a Node: why the disk with its volumes is missing. Its other annotations about volumes then stay as they were.
 pub const MISSING_DISK: &str = "kontiki.local/missing-volume-disk";
 /// Annotation of a Node: the complete copies that it keeps although their volume names another copy or node, or is gone, as
-/// results of [`Place::directory`] separated by commas.
+/// results of [`VolumeCopy::directory`] separated by commas.
 pub const STRAY: &str = "kontiki.local/stray-copies";
 /// Annotation of a Node, `NAME/BYTES`: the volume that was enlarged last. A node cannot watch claims, so a change makes it look.
 pub const RESIZED: &str = "kontiki.local/resized-volume";
@@ -47,7 +47,7 @@ const FILES: &str = "mount/data";
 
 /// One set of data of a volume on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
+pub struct VolumeCopy {
     /// The name of the PersistentVolume.
     pub volume: VolumeName,
     /// The id of the copy. `None` is the directory of a volume of the type hostPath, all of which belongs to its pods.
@@ -68,7 +68,7 @@ pub struct Space {
     pub is_advisory: bool,
 }
 
-impl Place {
+impl VolumeCopy {
     /// The data that a volume names, if it is one of the built-in provisioner.
     pub fn of(volume: &Value) -> Option<Self> {
         let name = str_at(volume, "metadata.name");
@@ -154,14 +154,14 @@ mod tests {
     fn a_volume_names_the_copy_that_it_was_assigned() {
         let mut volume = json!({"metadata": {"name": "pvc-u", "annotations": {PROVISIONED_BY: PROVISIONER}}});
         for copy in [None, Some("first"), Some("a1"), None] {
-            let place = Place { volume: VolumeName::new("pvc-u"), copy: copy.map(CopyId::new) };
+            let place = VolumeCopy { volume: VolumeName::new("pvc-u"), copy: copy.map(CopyId::new) };
             place.assign(&mut volume, "host");
-            assert_eq!(Place::of(&volume), Some(place));
+            assert_eq!(VolumeCopy::of(&volume), Some(place));
             assert_eq!(directories::hostname(&volume), "host");
         }
         for foreign in ["pvc-other_a", "pvc-u", "pvc-u_..", "pvc-u_a/../pvc-v_a"] {
             volume["spec"] = json!({"local": {"path": format!("{ROOT}/{foreign}/{FILES}")}});
-            assert_eq!(Place::of(&volume), None, "{foreign}");
+            assert_eq!(VolumeCopy::of(&volume), None, "{foreign}");
         }
     }
 }

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use json_tree::Value;
 use serde::{Deserialize, Serialize};
 
-use crate::copies::{Place, STRAY};
+use crate::copies::{STRAY, VolumeCopy};
 use crate::directories::{self, annotation};
 use crate::ids::CopyId;
 
@@ -26,7 +26,7 @@ const FORMER_MAX: usize = 32;
 pub struct CopyAt {
     /// The host name label of the node.
     pub host: String,
-    /// As in [`Place`].
+    /// As in [`VolumeCopy`].
     pub copy: Option<CopyId>,
 }
 
@@ -60,7 +60,8 @@ pub struct FormerCopy {
 impl Lineage {
     /// `None` if the volume is no built-in one.
     pub fn of(volume: &Value) -> Option<Self> {
-        let named = CopyAt { host: directories::hostname(volume).to_owned(), copy: Place::of(volume)?.copy };
+        let named =
+            CopyAt { host: directories::hostname(volume).to_owned(), copy: VolumeCopy::of(volume)?.copy };
         Some(Self { named, former: former(volume) })
     }
 }
@@ -76,22 +77,23 @@ fn former(volume: &Value) -> Vec<FormerCopy> {
 }
 
 /// The value of [`COPIES`] for copies with the times of their last changes, the newest first.
-pub fn listing<'a>(kept: impl Iterator<Item = (&'a Place, Timestamp)>) -> Option<String> {
-    let item =
-        |(place, changed): (&Place, Timestamp)| format!("{}={}", place.directory(), changed.as_millisecond());
+pub fn listing<'a>(kept: impl Iterator<Item = (&'a VolumeCopy, Timestamp)>) -> Option<String> {
+    let item = |(place, changed): (&VolumeCopy, Timestamp)| {
+        format!("{}={}", place.directory(), changed.as_millisecond())
+    };
     let items = Vec::from_iter(kept.take(LISTED_MAX).map(item));
     (!items.is_empty()).then(|| items.join(","))
 }
 
 /// The time after which no file of a copy has changed; `None` if the node does not list it.
-pub fn last_change(node: &Value, place: &Place) -> Option<Timestamp> {
+pub fn last_change(node: &Value, place: &VolumeCopy) -> Option<Timestamp> {
     let prefix = format!("{}=", place.directory());
     let milliseconds = annotation(node, COPIES)?.split(',').find_map(|item| item.strip_prefix(&prefix))?;
     Timestamp::from_millisecond(milliseconds.parse().ok()?).ok()
 }
 
 /// Whether a node has a copy that was replaced while the node was away.
-pub fn is_stray(node: &Value, place: &Place) -> bool {
+pub fn is_stray(node: &Value, place: &VolumeCopy) -> bool {
     let directory = place.directory();
     annotation(node, STRAY).is_some_and(|all| all.split(',').any(|one| one == directory))
 }

@@ -9,7 +9,7 @@
 //! For 12:15, `c` has changed since, and `b` has the data of 12:00. Without `b`, the backup of 09:00 is next. The backup of 10:00
 //! and the copy `a` are later, but have what the restore of 11:00 has discarded.
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::ids::{SnapshotId, VolumeName};
 use api_objects::kept::{self, CopyAt, FormerCopy, Lineage};
 use api_objects::tree::list_at;
@@ -178,7 +178,7 @@ impl VolumeStates {
         for of_host in copies.chunk_by(|one, other| one.host == other.host) {
             let Some(node) = node_of(&of_host[0].host).filter(is_ready) else { continue };
             for at in of_host {
-                let place = Place { volume: self.name.clone(), copy: at.copy.clone() };
+                let place = VolumeCopy { volume: self.name.clone(), copy: at.copy.clone() };
                 let changed = kept::last_change(&node, &place);
                 if changed.is_some() || kept::is_stray(&node, &place) {
                     self.held.push(Held { at: at.clone(), changed });

@@ -3,7 +3,7 @@
 //! A server opens one stream for each order. A node never opens one, so it reaches only the backups that a server offers to it on
 //! that stream. The end of the stream cancels the order.
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::ids::SnapshotId;
 use aws_lc_rs::hmac;
 use base64::Engine as _;
@@ -34,34 +34,34 @@ pub enum Order {
     /// Sends the files of a copy in data frames, for the order `Receive` of a node.
     Send {
         /// The copy.
-        place: Place,
+        place: VolumeCopy,
         /// How the last pass gets a state that does not change.
         stillness: Stillness,
     },
     /// The same for a copy that no volume names. The node keeps it as before.
     SendKept {
         /// The copy.
-        place: Place,
+        place: VolumeCopy,
         /// The order fails if its last change is another one; `None` for a copy that was never set aside.
         changed: Option<Timestamp>,
     },
     /// Finds [`Outcome::last_change`] of the copy that a volume names.
-    LastChange(Place),
+    LastChange(VolumeCopy),
     /// Fills a new copy from the data frames of the order `Send`. It is done when all files are on the disk.
     Receive(Target),
     /// Is done when no pod of the node has the copy. The volume is locked before, so that none gets it afterwards.
-    AwaitIdle(Place),
+    AwaitIdle(VolumeCopy),
     /// Keeps a copy that its volume no longer names like the data of a deleted volume.
-    Retire(Place),
+    Retire(VolumeCopy),
     /// Removes a copy that no volume has ever named.
-    Discard(Place),
+    Discard(VolumeCopy),
 }
 
 /// A volume of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSource {
     /// The copy.
-    pub place: Place,
+    pub place: VolumeCopy,
     /// Opens the repository.
     pub key: RepositoryKey,
     /// The tags of the snapshot.
@@ -73,7 +73,7 @@ pub struct BackupSource {
 #[serde(rename_all = "camelCase")]
 pub struct Target {
     /// The copy.
-    pub place: Place,
+    pub place: VolumeCopy,
     /// The size of the volume.
     pub bytes: u64,
     /// The value of `api_objects::copies::FILE_SYSTEM`; the node chooses if it is `None`.

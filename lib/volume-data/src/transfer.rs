@@ -11,7 +11,7 @@ use crate::instant::{Procedure, Tuning};
 use crate::jobs::{Scratch, Source};
 use crate::link::Link;
 use crate::orders::{Outcome, Stillness};
-use crate::tree::{Step, Writer, decode};
+use crate::tree::{FileChange, Writer, decode};
 
 /// The version of the stream.
 const VERSION: u8 = 1;
@@ -39,7 +39,7 @@ pub(crate) fn receive(link: &Link, files: &Path) -> Result<Outcome> {
     }
     while !writer.is_complete() {
         let step = decode(&mut stream).cannot("receive the files")?;
-        if let Step::Data(_, bytes) = &step {
+        if let FileChange::Data(_, bytes) = &step {
             link.advance(bytes.len() as u64);
         }
         writer.apply(step)?;

@@ -12,4 +12,4 @@ pub(crate) use self::entry::{Entry, Kind, Stamp, Time, compare, join};
 pub(crate) use self::log::{Log, LogWriter, Records, decode, encode};
 pub(crate) use self::reader::{Contents, Found, Visit, Walk};
 pub(crate) use self::root::Root;
-pub(crate) use self::writer::{LinkKey, Step, Writer};
+pub(crate) use self::writer::{FileChange, LinkKey, Writer};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::runtime::{Resource, failure};
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories;
 use jiff::Timestamp;
 use json_tree::Value;
@@ -173,7 +173,7 @@ impl Orders {
         }
     }
 
-    async fn last_change(&self, place: Place) -> Result<Outcome, OrderError> {
+    async fn last_change(&self, place: VolumeCopy) -> Result<Outcome, OrderError> {
         let opened = copies::lock(&self.shared, &place).await.open().await?;
         let opened = opened.ok_or(OrderError::Missing { volume: place.volume })?;
         Ok(Outcome { last_change: copies::last_change(opened).await, ..Outcome::default() })
@@ -235,11 +235,11 @@ impl Orders {
     }
 
     /// Opens the copy that a volume names. A volume that no pod has used yet gets an empty one.
-    async fn open(&self, place: &Place) -> Result<Opened, OrderError> {
+    async fn open(&self, place: &VolumeCopy) -> Result<Opened, OrderError> {
         let lock = copies::lock(&self.shared, place).await;
         let volume =
             self.shared.objects.required(&Resource::of::<PersistentVolume>(), "", &place.volume).await?;
-        if Place::of(&volume).as_ref() != Some(place) {
+        if VolumeCopy::of(&volume).as_ref() != Some(place) {
             return Err(OrderError::NotNamed { directory: place.directory() });
         }
         // A copy that came back now would not be set aside again, and an undelete would not find it.
@@ -259,7 +259,7 @@ impl Orders {
     async fn open_kept(
         &self,
         subject: &Subject,
-        place: &Place,
+        place: &VolumeCopy,
         changed: Option<Timestamp>,
     ) -> Result<Opened, OrderError> {
         let lock = self.unneeded(subject, place).await?;
@@ -271,11 +271,11 @@ impl Orders {
     }
 
     /// Locks a copy that may be replaced or removed: no pod has it, and the server confirms that its volume does not name it.
-    async fn unneeded(&self, subject: &Subject, place: &Place) -> Result<CopyLock<'_>, OrderError> {
+    async fn unneeded(&self, subject: &Subject, place: &VolumeCopy) -> Result<CopyLock<'_>, OrderError> {
         let (lock, directory) = (copies::lock(&self.shared, place).await, place.directory());
         let (client, volumes) = (self.shared.objects.client(), Resource::of::<PersistentVolume>());
         match within(SHORT, client.get::<Value>(&volumes, "", &place.volume)).await {
-            Ok(volume) if Place::of(&volume).as_ref() == Some(place) => {
+            Ok(volume) if VolumeCopy::of(&volume).as_ref() == Some(place) => {
                 return Err(OrderError::Named { directory });
             }
             Err(error) if !failure::is_not_found(&error) || failure::is_unserved(&error) => {
@@ -290,7 +290,7 @@ impl Orders {
     }
 
     /// Waits until no pod has the copy, and no container of a pod that had it runs.
-    async fn await_idle(&self, subject: &Subject, place: &Place) -> Result<(), OrderError> {
+    async fn await_idle(&self, subject: &Subject, place: &VolumeCopy) -> Result<(), OrderError> {
         let mut seen = BTreeSet::new();
         loop {
             let lock = copies::lock(&self.shared, place).await;
@@ -307,7 +307,7 @@ impl Orders {
 }
 
 /// The copies of an order, in ascending order.
-fn places(order: &Order) -> Result<Vec<Place>, OrderError> {
+fn places(order: &Order) -> Result<Vec<VolumeCopy>, OrderError> {
     let mut places = match order {
         Order::Backup(sources) => sources.iter().map(|source| source.place.clone()).collect(),
         Order::Restore { target, .. } | Order::Receive(target) => vec![target.place.clone()],

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::process::{Child, Command};
@@ -50,7 +50,7 @@ pub(super) struct Subject {
     pub(super) shared: Arc<Shared>,
     pub(super) pods: Pods,
     /// In ascending order, which is the order of their locks.
-    pub(super) places: Vec<Place>,
+    pub(super) places: Vec<VolumeCopy>,
 }
 
 /// The pause of one order. Dropping it ends the pause.
@@ -155,7 +155,7 @@ pub fn recover(shared: &Shared) -> impl Future<Output = ()> {
         }
     }
     let due = shared.state.all::<Hook>("").unwrap_or_default();
-    let is_affected = |place: &Place| {
+    let is_affected = |place: &VolumeCopy| {
         due.iter().any(|(uid, _)| volumes::pods_with(shared, place).is_ok_and(|uids| uids.contains(uid)))
     };
     let places = copies::list().unwrap_or_default().into_iter().map(|copy| copy.place);

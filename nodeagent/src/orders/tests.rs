@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::{self, PROVISIONED_BY, PROVISIONER, RELEASED};
 use api_objects::ids::{CopyId, SnapshotId};
 use json_tree::json;
@@ -45,7 +45,7 @@ async fn check_refused(bench: &Bench, order: Order, expected: &str) {
 }
 
 /// The orders that replace, remove or set aside a copy.
-fn changes(place: &Place) -> [Order; 5] {
+fn changes(place: &VolumeCopy) -> [Order; 5] {
     let target = Target { place: place.clone(), bytes: 1, file_system: None };
     let restore = Order::Restore {
         target: target.clone(),
@@ -59,12 +59,12 @@ fn changes(place: &Place) -> [Order; 5] {
 #[tokio::test]
 async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
     let bench = Bench::new().await;
-    let (named, used) = (Place::parse("pvc-test_named").unwrap(), bench.give_copy("u", "pvc-test_used"));
+    let (named, used) = (VolumeCopy::parse("pvc-test_named").unwrap(), bench.give_copy("u", "pvc-test_used"));
     let mut volume =
         json!({ "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } } });
     named.assign(&mut volume, "elsewhere");
     bench.api.put("/api/v1/persistentvolumes", volume);
-    let invalid = Place { copy: Some(CopyId::new("../a")), ..named.clone() };
+    let invalid = VolumeCopy { copy: Some(CopyId::new("../a")), ..named.clone() };
     for (place, expected) in
         [(&named, "present data"), (&used, "the uid u still has"), (&invalid, "not the name")]
     {
@@ -72,7 +72,7 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
             check_refused(&bench, order, expected).await;
         }
     }
-    let send = |place: &Place| Order::Send { place: place.clone(), stillness: Stillness::Stopped };
+    let send = |place: &VolumeCopy| Order::Send { place: place.clone(), stillness: Stillness::Stopped };
     check_refused(&bench, send(&used), "no longer the data").await;
     check_refused(&bench, send(&named), "on another node").await;
     let source = BackupSource { place: named, key: RepositoryKey(String::new()), tags: Vec::new() };
@@ -83,7 +83,7 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
 
 #[tokio::test]
 async fn a_late_order_does_not_bring_back_the_data_of_a_deleted_claim() {
-    let (bench, place) = (Bench::new().await, Place::parse("pvc-test_first").unwrap());
+    let (bench, place) = (Bench::new().await, VolumeCopy::parse("pvc-test_first").unwrap());
     let mut volume = json!({
         "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } },
         "spec": { "claimRef": { "uid": "a" }, "persistentVolumeReclaimPolicy": "Delete" },

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::ROOT;
 use api_objects::tree::str_at;
 use jiff::Timestamp;
@@ -56,7 +56,7 @@ struct Measurement {
 struct Census<'a> {
     shared: &'a Shared,
     pods: &'a Pods,
-    measured: BTreeMap<Place, Measurement>,
+    measured: BTreeMap<VolumeCopy, Measurement>,
 }
 
 /// Runs until it is dropped.
@@ -82,7 +82,7 @@ pub(super) async fn run(shared: &Shared, pods: &Pods) {
 impl Census<'_> {
     async fn round(&mut self, is_short: impl Fn() -> bool) {
         let all = copies::list().unwrap_or_default().into_iter().filter(|copy| copy.image.is_none());
-        let directories: Vec<Place> = all.map(|copy| copy.place).collect();
+        let directories: Vec<VolumeCopy> = all.map(|copy| copy.place).collect();
         self.measured.retain(|place, _| directories.contains(place));
         let writers = if directories.is_empty() { BTreeMap::new() } else { self.writers() };
         for place in &directories {
@@ -129,7 +129,7 @@ impl Census<'_> {
     }
 
     /// Returns whether the directory has grown.
-    async fn measure(&mut self, place: &Place, had_writers: bool) -> bool {
+    async fn measure(&mut self, place: &VolumeCopy, had_writers: bool) -> bool {
         let (path, began) = (Path::new(ROOT).join(place.files()), Instant::now());
         let count = move || disk::count(&path, u64::MAX).unwrap_or_else(|(counted, _)| counted);
         let used = tokio::task::spawn_blocking(count).await.unwrap_or_default();
@@ -148,7 +148,7 @@ impl Census<'_> {
     }
 
     /// Returns the description of an excess.
-    fn warn(&mut self, place: &Place, writers: &[Arc<Pod>]) -> Option<String> {
+    fn warn(&mut self, place: &VolumeCopy, writers: &[Arc<Pod>]) -> Option<String> {
         let last = self.measured.get_mut(place)?;
         let size = last.usage.size.filter(|size| last.usage.used.bytes > *size)?;
         let (claim, used) = (&last.claim.as_ref()?.1, shown(last.usage.used.bytes.next_multiple_of(1 << 20)));
@@ -182,7 +182,7 @@ impl Census<'_> {
 }
 
 /// `None` if the volume names other data.
-fn size_and_claim(volume: &Value, place: &Place) -> Option<(u64, Claim)> {
+fn size_and_claim(volume: &Value, place: &VolumeCopy) -> Option<(u64, Claim)> {
     let claim = ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path).to_owned());
-    (Place::of(volume)? == *place).then(|| (api_objects::copies::bytes(volume), claim.into()))
+    (VolumeCopy::of(volume)? == *place).then(|| (api_objects::copies::bytes(volume), claim.into()))
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 
 use crate::tree::{self, Visitor, WalkEntry};
 
@@ -66,17 +66,17 @@ pub struct Sizes {
     counted: Mutex<BTreeMap<PathBuf, (Instant, Option<Size>)>>,
     /// What storage drivers have said about their volumes.
     reported: Mutex<BTreeMap<PathBuf, (Instant, FileSystem)>>,
-    volumes: Mutex<Option<Arc<BTreeMap<Place, VolumeUse>>>>,
+    volumes: Mutex<Option<Arc<BTreeMap<VolumeCopy, VolumeUse>>>>,
 }
 
 impl Sizes {
     /// Stores the use of all built-in volumes that are directories.
-    pub fn set_volumes(&self, volumes: BTreeMap<Place, VolumeUse>) {
+    pub fn set_volumes(&self, volumes: BTreeMap<VolumeCopy, VolumeUse>) {
         *self.volumes.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(volumes));
     }
 
     /// The use of the built-in volumes that are directories; `None` until all have been measured.
-    pub fn volumes(&self) -> Option<Arc<BTreeMap<Place, VolumeUse>>> {
+    pub fn volumes(&self) -> Option<Arc<BTreeMap<VolumeCopy, VolumeUse>>> {
         self.volumes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

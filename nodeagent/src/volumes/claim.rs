@@ -11,7 +11,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use ::runtime::Resource;
-use api_objects::copies::{LOCK, Place};
+use api_objects::copies::{LOCK, VolumeCopy};
 use api_objects::directories;
 use api_objects::node_affinity::{NodeIdentity, NodeSelectorTerm};
 use api_objects::tree::{list_at, str_at, strings_at};
@@ -81,12 +81,12 @@ pub fn source_name(pod_dir: &Path, volume: &str) -> PathBuf {
 }
 
 /// The copy of a built-in volume that a pod has as its volume of this name. Earlier versions have not recorded it.
-pub fn place(pod_dir: &Path, volume: &str) -> Option<Place> {
+pub fn place(pod_dir: &Path, volume: &str) -> Option<VolumeCopy> {
     ClaimFiles { pod_dir, name: volume }.place()
 }
 
 /// The uids of the pods that have a copy of a built-in volume, whether or not their objects exist.
-pub fn pods_with(shared: &Shared, place: &Place) -> std::io::Result<BTreeSet<String>> {
+pub fn pods_with(shared: &Shared, place: &VolumeCopy) -> std::io::Result<BTreeSet<String>> {
     let files = Path::new(directories::ROOT).join(place.files());
     layout::pods_with(&shared.options.pods_dir.join("pods"), place, &files)
 }
@@ -99,7 +99,7 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
     }
     files.convert()?;
     let (claim, volume) = bound_volume(&request).await?;
-    let (spec, place) = (&volume["spec"], Place::of(&volume));
+    let (spec, place) = (&volume["spec"], VolumeCopy::of(&volume));
     // A volume of the default class counts as used, and must have its directory, when a pod that names it has run.
     if place.is_none() && !spec::needed_volumes(pod).any(|needed| needed.name == request.volume.name) {
         return Ok(());
@@ -137,7 +137,7 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
 ///
 /// An operation locks the volume, and then asks the node which pods have the copy. That question takes the lock of the copy, so
 /// either it finds the record of this pod, or the pod finds the volume locked.
-async fn of_copy(request: Request<'_>, place: &Place) -> Result<(), VolumeError> {
+async fn of_copy(request: Request<'_>, place: &VolumeCopy) -> Result<(), VolumeError> {
     let (files, lock) = (files(&request), copies::lock(request.context.shared, place).await);
     let (claim, volume) = bound_volume(&request).await?;
     check_copy(&volume, place)?;
@@ -237,7 +237,7 @@ async fn expand_mounted(request: Request<'_>) -> Result<(), VolumeError> {
     let (claim, volume) = bound_volume(&request).await?;
     match place {
         None => expand_local(request, &claim, &volume).await,
-        Some(_) if place == Place::of(&volume) => expansion::of_copy(request, &claim, &volume).await,
+        Some(_) if place == VolumeCopy::of(&volume) => expansion::of_copy(request, &claim, &volume).await,
         Some(_) => Ok(()),
     }
 }
@@ -330,11 +330,11 @@ fn check_kept(claim: &Value) -> Result<(), ClaimError> {
 }
 
 /// A further pod gets a copy only while its volume names it and no operation has stopped the pods of the volume.
-fn check_copy(volume: &Value, place: &Place) -> Result<(), ClaimError> {
+fn check_copy(volume: &Value, place: &VolumeCopy) -> Result<(), ClaimError> {
     if let Some(operation) = directories::annotation(volume, LOCK) {
         return Err(ClaimError::Locked { operation: operation.to_owned() });
     }
-    if Place::of(volume).as_ref() == Some(place) { Ok(()) } else { Err(ClaimError::Replaced) }
+    if VolumeCopy::of(volume).as_ref() == Some(place) { Ok(()) } else { Err(ClaimError::Replaced) }
 }
 
 fn check_mode(request: &Request<'_>, volume: &Value) -> Result<(), VolumeError> {
@@ -435,7 +435,8 @@ mod tests {
         let bench = Bench::new().await;
         let node = json!({ "metadata": { "name": "node-a", "labels": { directories::HOSTNAME: "a" } } });
         bench.api.put("/api/v1/nodes", node);
-        let [first, second] = ["pvc-test_a", "pvc-test_b"].map(|name| Place::parse(name).expect("valid"));
+        let [first, second] =
+            ["pvc-test_a", "pvc-test_b"].map(|name| VolumeCopy::parse(name).expect("valid"));
         let mut objects = objects(json!({}));
         objects["claim"]["spec"]["volumeName"] = "pvc-test".into();
         objects["volume"]["metadata"] = json!({ "name": "pvc-test", "annotations": { directories::PROVISIONED_BY: directories::PROVISIONER } });

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_objects::copies::{self, FILE_SYSTEM, FIRST, Place, Space};
+use api_objects::copies::{self, FILE_SYSTEM, FIRST, Space, VolumeCopy};
 use api_objects::directories::{ROOT, USED, annotation};
 use api_objects::tree::str_at;
 use futures::FutureExt as _;
@@ -57,7 +57,7 @@ pub struct CopyLock<'a> {
 /// A copy on this node.
 #[derive(Clone, Debug)]
 pub struct Listed {
-    pub place: Place,
+    pub place: VolumeCopy,
     pub is_complete: bool,
     /// `None` for a plain directory.
     pub image: Option<ListedImage>,
@@ -80,7 +80,7 @@ pub struct Freezable {
 
 impl Freezable {
     /// `None` for a plain directory, whose file system is that of the host.
-    pub fn of(place: &Place) -> Option<Self> {
+    pub fn of(place: &VolumeCopy) -> Option<Self> {
         let path = directory(Path::new(""), place.clone()).path();
         has_image(place).then(|| Self { _lease: Lease::take(&path), path })
     }
@@ -96,7 +96,7 @@ impl Freezable {
 }
 
 /// Waits for the lock of a copy. A task must not take it twice.
-pub async fn lock<'a>(shared: &'a Shared, place: &Place) -> CopyLock<'a> {
+pub async fn lock<'a>(shared: &'a Shared, place: &VolumeCopy) -> CopyLock<'a> {
     let guard = shared.locks.lock(&format!("{ALLOCATION}/{}", place.directory())).await;
     CopyLock { shared, directory: directory(&shared.options.pods_dir, place.clone()), guard }
 }
@@ -329,7 +329,7 @@ pub async fn last_change(opened: Opened) -> Option<Timestamp> {
 }
 
 /// Returns when a copy of `bytes` that is being filled must take no more of the disk. An image already has its space.
-pub async fn overflow(shared: &Shared, place: &Place, bytes: u64) -> VolumeError {
+pub async fn overflow(shared: &Shared, place: &VolumeCopy, bytes: u64) -> VolumeError {
     if has_image(place) {
         return std::future::pending().await;
     }
@@ -352,8 +352,8 @@ async fn exhausted(mut read: impl FnMut() -> Room, bytes: u64) -> CopyError {
 /// are left for the next call.
 pub async fn sweep(shared: &Shared) -> io::Result<()> {
     let files = deleted::on_disk(|root| root.files()).await?;
-    let places = files.iter().filter_map(|file| Place::parse(file.strip_prefix(NEW).unwrap_or(file)));
-    let places: Vec<Place> = places.filter(|place| place.copy.is_some()).collect();
+    let places = files.iter().filter_map(|file| VolumeCopy::parse(file.strip_prefix(NEW).unwrap_or(file)));
+    let places: Vec<VolumeCopy> = places.filter(|place| place.copy.is_some()).collect();
     let table = if places.is_empty() { Vec::new() } else { tokio::fs::read(mountinfo::PATH).await? };
     let (mounts, mut result) = (Arc::new(Vec::from_iter(mountinfo::parse(&table))), Ok(()));
     for place in places {
@@ -384,7 +384,7 @@ pub async fn sweep(shared: &Shared) -> io::Result<()> {
 
 /// The copies that are neither deleted nor retired. Blocks briefly.
 pub fn list() -> io::Result<Vec<Listed>> {
-    let listed = |place: Place| {
+    let listed = |place: VolumeCopy| {
         let copy = directory(Path::new(""), place);
         let image = copy
             .extent()
@@ -395,7 +395,7 @@ pub fn list() -> io::Result<Vec<Listed>> {
 }
 
 /// Whether a copy has an image, and therefore a file system of its own.
-pub fn has_image(place: &Place) -> bool {
+pub fn has_image(place: &VolumeCopy) -> bool {
     directory(Path::new(""), place.clone()).extent().is_some()
 }
 
@@ -406,7 +406,7 @@ pub async fn missing_disk(shared: &Shared) -> Option<String> {
 }
 
 /// The space that the files of a copy take at most, if that is known without reading them. Blocks briefly.
-pub fn used_bytes(shared: &Shared, place: &Place) -> Option<u64> {
+pub fn used_bytes(shared: &Shared, place: &VolumeCopy) -> Option<u64> {
     let copy = directory(Path::new(""), place.clone());
     match copy.extent() {
         Some(_) if copy.is_mounted() => file_system(&copy.files()).map(|disk| disk.used),
@@ -432,18 +432,18 @@ pub fn space(room: Room, copies: &[Listed], loose: u64) -> Space {
 /// Unmounts all images, which frees their loop devices. No agent may run.
 pub fn unmount_all() -> Result<(), VolumeError> {
     for file in VolumeRoot(Path::new(ROOT)).files().map_err(VolumeError::io("read", ROOT.as_ref()))? {
-        let Some(place) = Place::parse(file.strip_prefix(NEW).unwrap_or(&file)) else { continue };
+        let Some(place) = VolumeCopy::parse(file.strip_prefix(NEW).unwrap_or(&file)) else { continue };
         let copy = directory(Path::new(""), place);
         copy.remove_unbuilt().and_then(|()| copy.detach())?;
     }
     Ok(())
 }
 
-fn directory(pods_dir: &Path, place: Place) -> CopyDirectory {
+fn directory(pods_dir: &Path, place: VolumeCopy) -> CopyDirectory {
     CopyDirectory { root: ROOT.into(), place, pods_dir: pods_dir.to_owned() }
 }
 
-fn missing(place: &Place, volume: &Value) -> CopyError {
+fn missing(place: &VolumeCopy, volume: &Value) -> CopyError {
     let [namespace, claim] =
         ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
     let mut advice =

@@ -3,7 +3,7 @@
 //! Upstream: `pkg/volume/util/operationexecutor`.
 
 use ::runtime::{PatchKind, Resource};
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::{self, annotation};
 use api_objects::tree::{list_at, str_at, strings_at};
 use jiff::{SignedDuration, Timestamp};
@@ -71,7 +71,7 @@ pub(super) async fn if_due<F: Future<Output = Result<(), ExpansionError>>>(
 
 /// Enlarges the copy of a built-in volume that a pod has mounted, if that is due. The caller does not hold its lock.
 pub(super) async fn of_copy(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
-    let Some(place) = Place::of(volume).filter(|place| place.copy.is_some()) else { return Ok(()) };
+    let Some(place) = VolumeCopy::of(volume).filter(|place| place.copy.is_some()) else { return Ok(()) };
     if_due(request, (claim, volume), |bytes| grow_copy(request.context.shared, &place, volume, bytes)).await
 }
 
@@ -104,7 +104,11 @@ pub(super) async fn await_ending_pods(
 }
 
 /// The same as [`of_copy`] without a pod. A node may read only the claims of its pods, and the others grow with their next mount.
-pub(super) async fn of_requested(shared: &Shared, place: &Place, volume: &Value) -> Result<(), VolumeError> {
+pub(super) async fn of_requested(
+    shared: &Shared,
+    place: &VolumeCopy,
+    volume: &Value,
+) -> Result<(), VolumeError> {
     let [namespace, name] =
         ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
     let claim = shared.objects.required(&Resource::of::<PersistentVolumeClaim>(), namespace, name).await?;
@@ -114,7 +118,12 @@ pub(super) async fn of_requested(shared: &Shared, place: &Place, volume: &Value)
     Ok(report(shared, &claim, completed(&claim, due)).await.map(drop)?)
 }
 
-async fn grow_copy(shared: &Shared, place: &Place, volume: &Value, bytes: i64) -> Result<(), ExpansionError> {
+async fn grow_copy(
+    shared: &Shared,
+    place: &VolumeCopy,
+    volume: &Value,
+    bytes: i64,
+) -> Result<(), ExpansionError> {
     // A pod can work with the present size, so no failure keeps it from starting.
     let failed = |message| ExpansionError::Failed { kind: FailureKind::InUse, message };
     let bytes = u64::try_from(bytes).unwrap_or(0);

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::tree::str_at;
 use json_tree::Value;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
@@ -159,8 +159,8 @@ impl ClaimFiles<'_> {
     }
 
     /// The copy of a built-in volume that the pod has.
-    pub(super) fn place(self) -> Option<Place> {
-        Place::parse(self.get(Record::Copy)?.to_str()?)
+    pub(super) fn place(self) -> Option<VolumeCopy> {
+        VolumeCopy::parse(self.get(Record::Copy)?.to_str()?)
     }
 
     fn earlier(self) -> PathBuf {
@@ -206,7 +206,7 @@ pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
 }
 
 /// The uids of the pods below `pods` that have a copy of a built-in volume, whose files are in `files`.
-pub(super) fn pods_with(pods: &Path, place: &Place, files: &Path) -> io::Result<BTreeSet<String>> {
+pub(super) fn pods_with(pods: &Path, place: &VolumeCopy, files: &Path) -> io::Result<BTreeSet<String>> {
     // An image that has shut down shows no identity. It needs none: each pod with a named copy has a record.
     let own = identity(files).or_else(|error| if place.copy.is_some() { Ok(None) } else { Err(error) })?;
     let mut found = BTreeSet::new();
@@ -305,7 +305,8 @@ mod tests {
     #[test]
     fn a_pod_has_a_copy_until_it_is_released() {
         let folder = tempfile::tempdir().expect("a directory");
-        let (place, pod_dir) = (Place::parse("pvc-a_first").expect("valid"), |uid| folder.path().join(uid));
+        let (place, pod_dir) =
+            (VolumeCopy::parse("pvc-a_first").expect("valid"), |uid| folder.path().join(uid));
         // One directory stands for the source and for the bind mount of an earlier version.
         let source = volumes_dir(&pod_dir("earlier"), LOCAL).join("v");
         for directory in [&source, &volumes_dir(&pod_dir("other"), LOCAL).join("v")] {

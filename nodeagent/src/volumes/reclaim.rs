@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::runtime::{Event, Resource, Source, Watch};
-use api_objects::copies::{Place, RESIZED};
+use api_objects::copies::{RESIZED, VolumeCopy};
 use api_objects::directories::{self as rules, KEPT, SETTING, UNUSED};
 use api_objects::ids::VolumeName;
 use api_objects::kept;
@@ -121,7 +121,7 @@ impl Reclaimer<'_> {
         // The annotation names only the last of several volumes.
         for copy in copies::list().unwrap_or_default().iter().filter(|copy| copy.place.copy.is_some()) {
             if let Ok(Some(volume)) = deleted::volume(self.shared, &copy.place.volume).await
-                && Place::of(&volume).as_ref() == Some(&copy.place)
+                && VolumeCopy::of(&volume).as_ref() == Some(&copy.place)
                 && let Err(error) = expansion::of_requested(self.shared, &copy.place, &volume).await
             {
                 tracing::debug!(%error, volume = %copy.place.volume, "failed to enlarge a volume");
@@ -176,7 +176,8 @@ async fn set_aside(shared: &Shared, name: &str) -> io::Result<bool> {
         return Ok(!rules::is_marked(&volume) && !is_next);
     }
     tracing::info!(volume = name, "setting aside the data of a deleted volume");
-    let place = Place::of(&volume).unwrap_or_else(|| Place { volume: VolumeName::new(name), copy: None });
+    let place =
+        VolumeCopy::of(&volume).unwrap_or_else(|| VolumeCopy { volume: VolumeName::new(name), copy: None });
     copies::lock(shared, &place).await.set_aside(volume).await.map(|()| true).map_err(io::Error::other)
 }
 

@@ -6,7 +6,7 @@ pub mod api;
 
 use std::sync::Arc;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
@@ -62,7 +62,7 @@ impl Bench {
     }
 
     /// Records that a pod has the copy with this directory.
-    pub fn give_copy(&self, uid: &str, directory: &str) -> Place {
+    pub fn give_copy(&self, uid: &str, directory: &str) -> VolumeCopy {
         let files = ClaimFiles { pod_dir: &self.shared.options.pod_dir(uid), name: "v" };
         files.set(Record::Copy, directory).expect("recorded");
         files.place().expect("the name of a copy")

@@ -112,7 +112,7 @@ fn only_a_server_itself_gives_orders() {
         let head =
             format!("POST /kontiki/volumes HTTP/1.1\r\nhost: n\r\nconnection: upgrade\r\n{upgrade}{own}\r\n");
         stream.write_all(head.as_bytes()).await.expect("sent");
-        let place = api_objects::copies::Place::parse("pvc-test_a").expect("valid");
+        let place = api_objects::copies::VolumeCopy::parse("pvc-test_a").expect("valid");
         let order = volume_data::orders::Message::Order(volume_data::orders::Order::AwaitIdle(place));
         volume_data::frames::Frame::Control(order).write(&mut stream).await.expect("sent");
         let mut answer = Vec::new();

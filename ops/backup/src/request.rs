@@ -20,7 +20,7 @@ use crate::folder::{self, Backup, LoadedState};
 use crate::history::{self, Member};
 use crate::images::{self, ImageKey};
 use crate::moment::Moment;
-use crate::schedule::{Backups, SavedImages, Schedule, Step, Verification};
+use crate::schedule::{Backups, LastRun, SavedImages, Schedule, Verification};
 pub use crate::selection::open;
 use crate::selection::{Effect, RestoredClaim, Selection, Sources, States};
 use crate::writer;
@@ -137,7 +137,7 @@ impl Report {
     pub fn of(backups: &Backups, data: &Path) -> Self {
         let view = backups.store.view();
         let (directory, cluster) = (directory(&view, data), folder::cluster_of(&view));
-        let Step { archives_to, archived_until, failure, backup } = backups.last_step();
+        let LastRun { archives_to, archived_until, failure, backup } = backups.last_step();
         let open = backup.filter(|_| archives_to == directory);
         let (mut all, unlisted) = match directory.as_deref().map(|dir| (dir, folder::list(dir))) {
             Some((_, Ok(all))) => (all, None),

@@ -85,7 +85,7 @@ pub struct Backups {
     pub store: Store,
     /// Everything that reads or writes the directory of the schedule asks it first.
     pub known: KnownDirectory,
-    last_step: Arc<Mutex<Step>>,
+    last_step: Arc<Mutex<LastRun>>,
     images_failure: Arc<Mutex<Option<Failure>>>,
     verification: Arc<Mutex<Option<Verification>>>,
     /// A server that cannot have nodes has none.
@@ -94,7 +94,7 @@ pub struct Backups {
 
 /// The result of the last step of the schedule.
 #[derive(Clone, Default)]
-pub struct Step {
+pub struct LastRun {
     /// The directory of the archive that is being written.
     pub archives_to: Option<PathBuf>,
     /// All writes before this time are archived. It stays while steps fail, and without a quorum.
@@ -172,7 +172,7 @@ impl Backups {
     }
 
     /// What the schedule has last done or failed to do.
-    pub fn last_step(&self) -> Step {
+    pub fn last_step(&self) -> LastRun {
         self.last_step.lock().expect("no holder panics").clone()
     }
 
@@ -215,7 +215,7 @@ impl Backups {
                     }
                     (writer, confirmation) = (None, Confirmation::default());
                     let archived_until = self.last_step().archived_until.filter(|_| other.is_err());
-                    (Step { archived_until, failure: other.err(), ..Step::default() }, FRAME_EVERY * 4)
+                    (LastRun { archived_until, failure: other.err(), ..LastRun::default() }, FRAME_EVERY * 4)
                 }
             };
             if let (None, Some(failure)) = (self.last_step().failure, &step.failure) {
@@ -241,7 +241,7 @@ impl Backups {
         writer: &mut Option<Writer>,
         confirmed: Option<(Timestamp, LoadedState)>,
         is_last: bool,
-    ) -> (Step, Duration) {
+    ) -> (LastRun, Duration) {
         let ((asked, confirmed), before) = (confirmed.unzip(), self.last_step().archived_until);
         let kept = writer.take().filter(|writer| writer.directory == directory);
         let mut working =
@@ -263,7 +263,7 @@ impl Backups {
             Ok(_) => FRAME_EVERY,
         };
         let is_archived = matches!(archived, Ok(true));
-        let step = Step {
+        let step = LastRun {
             archives_to: is_archived.then_some(directory),
             archived_until: asked.filter(|_| is_archived).or(before),
             failure: archived.err().or_else(|| writer.as_ref()?.failure()),

@@ -48,7 +48,7 @@ pub struct Selection {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoredClaim {
-    /// Its name.
+    /// The name of the PersistentVolumeClaim.
     pub name: String,
     /// The volume that it had, if that was a built-in one. The backups of the data have this name.
     pub volume: Option<VolumeName>,

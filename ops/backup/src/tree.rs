@@ -29,7 +29,7 @@ pub struct Tree(pub PathBuf);
 pub struct Listed {
     /// Its path in the tree.
     pub path: String,
-    /// Its length.
+    /// The size of the file, as the listing reports it.
     pub bytes: u64,
     /// When it was written, by the clock of the storage.
     pub modified: Timestamp,

@@ -39,7 +39,7 @@ pub use storage::GONE;
 /// The state of the cluster that is copied.
 #[derive(Clone, Copy)]
 pub struct Original<'a> {
-    /// Its objects.
+    /// The objects of the original cluster at the copied moment.
     pub view: &'a View,
     /// When they were recorded.
     pub time: Timestamp,

@@ -38,10 +38,10 @@ const FAILURES_MAX: u32 = 2;
 /// The known servers, and the one in use.
 pub(crate) struct Servers {
     tls: RwLock<TlsConnector>,
-    state: Mutex<State>,
+    state: Mutex<Addresses>,
 }
 
-struct State {
+struct Addresses {
     /// `HOST:PORT` of each server.
     known: Vec<String>,
     /// Tried after the known ones: the server of `--join`, whose name may lead to a new address, and the last one that has
@@ -58,7 +58,7 @@ impl Servers {
     /// `known` contains at least one address, `HOST:PORT`.
     pub(crate) fn new(known: Vec<String>, tls: ClientConfig) -> Arc<Self> {
         let used = known.first().cloned().unwrap_or_default();
-        let state = State {
+        let state = Addresses {
             known,
             others: [None, None],
             used,
@@ -235,7 +235,7 @@ impl Servers {
         state.lost.clone()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Addresses> {
         self.state.lock().expect("no panic while the lock is held")
     }
 }

@@ -9,7 +9,7 @@ use apiserver::ApiServer;
 use command::failure::{Code, Failure, Step};
 use tokio::sync::watch;
 
-use crate::keys::signing::State;
+use crate::keys::signing::SigningKeys;
 use crate::{data_dir, server_token};
 
 /// The components that use the authorities and the key that signs tokens, apart from those of `renewal`.
@@ -65,7 +65,7 @@ impl KeyConsumers {
     pub fn adopt<T>(
         &self,
         pki: &Path,
-        state: &State,
+        state: &SigningKeys,
         renew: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let dir = pki.parent().unwrap_or(pki);

@@ -15,9 +15,9 @@ use raft_store::Revision;
 use runtime::Resource;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Cluster, SYSTEM, State, hash};
+use crate::cluster::{Cluster, SYSTEM, StoredObjects, hash};
 use crate::refusal::{Refusal, encoded};
-use crate::registry::Answer;
+use crate::registry::Resolution;
 
 const STORED_AS: &str = "secrets";
 const SECRETS: Resource = Resource::namespaced("", "v1", STORED_AS, "Secret");
@@ -59,7 +59,7 @@ struct Name {
 
 impl Answers {
     /// Also returns the revision of the record, if there is one.
-    pub(crate) fn read(state: &State, repository: &str) -> (Self, Option<Revision>) {
+    pub(crate) fn read(state: &StoredObjects, repository: &str) -> (Self, Option<Revision>) {
         let entry = state.view.find(STORED_AS, SYSTEM, &key(repository));
         let secret = entry.and_then(|entry| state.decode(entry)).unwrap_or_default();
         let bytes = secret["data"]["record"].as_str().and_then(|text| STANDARD.decode(text).ok());
@@ -113,16 +113,16 @@ impl Answers {
     }
 
     /// Notes the answer to a request with these logins.
-    pub(crate) fn learn(&mut self, version: &str, logins: &[PullLogin], answer: &Answer) {
+    pub(crate) fn learn(&mut self, version: &str, logins: &[PullLogin], answer: &Resolution) {
         match answer {
-            Answer::Away => {}
-            Answer::Refused => {
+            Resolution::Away => {}
+            Resolution::Refused => {
                 for name in self.names.iter_mut().filter(|name| name.has(version)) {
                     name.is_public = false;
                     name.credentials.retain(|known| !logins.iter().any(|login| is_same(known, login)));
                 }
             }
-            Answer::Found { digest, login } => {
+            Resolution::Found { digest, login } => {
                 let old = self.names.iter().find(|name| name.version == version && name.digest == *digest);
                 // A credential counts only for the image for which it was accepted.
                 let mut credentials = old.map(|old| old.credentials.clone()).unwrap_or_default();
@@ -164,7 +164,7 @@ impl Answers {
     async fn write(
         &self,
         cluster: &Cluster,
-        state: &State,
+        state: &StoredObjects,
         revision: Option<Revision>,
     ) -> Result<(), Refusal> {
         if revision.is_none() {
@@ -238,8 +238,8 @@ mod tests {
         text.split_whitespace().map(login).collect()
     }
 
-    fn found(digest: &str, login: Option<usize>) -> Answer {
-        Answer::Found { digest: digest.to_owned(), login }
+    fn found(digest: &str, login: Option<usize>) -> Resolution {
+        Resolution::Found { digest: digest.to_owned(), login }
     }
 
     fn digest(answers: &Answers, version: &str, with: &str) -> Option<String> {
@@ -250,7 +250,7 @@ mod tests {
     fn a_private_image_needs_a_credential_that_the_registry_has_accepted_for_it() {
         let mut answers = Answers::default();
         answers.learn(":1", &logins("a0 b1"), &found("x", Some(1)));
-        answers.learn(":1", &logins("c2"), &Answer::Away);
+        answers.learn(":1", &logins("c2"), &Resolution::Away);
         for (with, is_offered) in
             [("", false), ("a0", false), ("c2", false), ("b1", true), ("c1", true), ("b2", true)]
         {
@@ -259,13 +259,13 @@ mod tests {
         }
         answers.learn(":1", &logins("c2"), &found("y", Some(0)));
         assert_eq!([digest(&answers, ":1", "b1"), digest(&answers, ":1", "c2")], [None, Some("y".into())]);
-        answers.learn(":1", &logins("c2"), &Answer::Refused);
+        answers.learn(":1", &logins("c2"), &Resolution::Refused);
         assert_eq!(digest(&answers, ":1", "c2"), None);
     }
 
     #[test]
     fn an_image_stops_being_public_when_the_registry_says_so() {
-        for answer in [Answer::Refused, found("x", Some(0))] {
+        for answer in [Resolution::Refused, found("x", Some(0))] {
             let mut answers = Answers::default();
             answers.learn(":1", &[], &found("x", None));
             assert_eq!(digest(&answers, ":1", ""), Some("x".into()));

@@ -38,29 +38,29 @@ pub struct Cluster {
 
 /// All objects at one revision.
 #[derive(Clone)]
-pub(crate) struct State {
+pub(crate) struct StoredObjects {
     pub(crate) view: View,
     keyring: Arc<Keyring>,
 }
 
 impl Cluster {
     /// The objects as this server has them now.
-    pub(crate) fn state(&self) -> State {
-        State { view: self.store.view(), keyring: self.keyring.clone() }
+    pub(crate) fn state(&self) -> StoredObjects {
+        StoredObjects { view: self.store.view(), keyring: self.keyring.clone() }
     }
 
     /// The objects with every write that was acknowledged before the call.
-    pub(crate) async fn current(&self) -> Result<State, Refusal> {
+    pub(crate) async fn current(&self) -> Result<StoredObjects, Refusal> {
         let view = self.store.linearizable().await.map_err(|error| {
             Refusal::unavailable(format!(
                 "cannot read the current state of the cluster: {error}; see `kontiki status`"
             ))
         })?;
-        Ok(State { view, keyring: self.keyring.clone() })
+        Ok(StoredObjects { view, keyring: self.keyring.clone() })
     }
 
     /// The current objects, or without a quorum those that this server has. Containers restart during an outage, too.
-    pub(crate) async fn recent(&self) -> State {
+    pub(crate) async fn recent(&self) -> StoredObjects {
         let current = tokio::time::timeout(QUORUM_WAIT, self.current()).await;
         current.ok().and_then(Result::ok).unwrap_or_else(|| self.state())
     }
@@ -116,7 +116,7 @@ impl Cluster {
     }
 }
 
-impl State {
+impl StoredObjects {
     pub(crate) fn object(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         self.decode(self.view.find(resource, namespace, name)?)
     }

@@ -14,7 +14,7 @@ use raft_store::Revision;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::agents::Agent;
-use crate::cluster::{Cluster, State};
+use crate::cluster::{Cluster, StoredObjects};
 use crate::orphans::{self, Fate, ORPHANS_MAX};
 use crate::records::{self, Stored};
 use crate::refusal::Refusal;
@@ -178,7 +178,7 @@ fn next_nodes(recorded: &[String], mut complete: Vec<String>, emptied: &[String]
 
 impl Survey {
     /// The records to work on, the urgent ones first.
-    fn due(&mut self, state: &State, busy: &BTreeSet<String>, now: Instant) -> VecDeque<String> {
+    fn due(&mut self, state: &StoredObjects, busy: &BTreeSet<String>, now: Instant) -> VecDeque<String> {
         let Self { images: mut known_images, nodes: mut known_nodes, .. } = std::mem::take(self);
         let (mut urgent, mut others) = (Vec::new(), Vec::new());
         let wanted = COPIES.min(state.view.count("nodes", None));
@@ -216,7 +216,7 @@ impl Survey {
 
     fn is_ready(
         &mut self,
-        state: &State,
+        state: &StoredObjects,
         node: &str,
         known: &mut BTreeMap<String, (Revision, bool)>,
     ) -> bool {

@@ -12,7 +12,7 @@ use raft_store::Feature;
 
 use crate::agents::Agent;
 use crate::answers::Answers;
-use crate::cluster::{Cluster, State, hash};
+use crate::cluster::{Cluster, StoredObjects, hash};
 use crate::records::{self, Scope, Stored, is_path, is_tag};
 use crate::refusal::Refusal;
 use crate::registry::Resolver;
@@ -34,7 +34,7 @@ pub(crate) struct Claim<'a> {
 /// A claim that is true.
 pub(crate) struct Pull<'a> {
     cluster: &'a Cluster,
-    state: State,
+    state: StoredObjects,
     claim: Claim<'a>,
     pod: Value,
     name: ImageName,
@@ -126,7 +126,7 @@ impl<'a> Pull<'a> {
         Agent { api: &self.cluster.api, node }.open(digest, image.as_deref()).await
     }
 
-    fn at(cluster: &'a Cluster, state: State, claim: Claim<'a>) -> Result<Self, Refusal> {
+    fn at(cluster: &'a Cluster, state: StoredObjects, claim: Claim<'a>) -> Result<Self, Refusal> {
         let Claim { node, namespace, pod, image } = claim;
         // A node takes 400, 403 and 404 for the responses of a server that has no such endpoint.
         let refusal = || {
@@ -172,7 +172,7 @@ impl<'a> Pull<'a> {
     }
 }
 
-fn is_sharing(cluster: &Cluster, state: &State) -> bool {
+fn is_sharing(cluster: &Cluster, state: &StoredObjects) -> bool {
     state.is_sharing() && cluster.store.has(Feature::Images)
 }
 

@@ -13,7 +13,7 @@ use nodeagent::ImageName;
 use raft_store::Feature;
 
 use crate::agents::Agent;
-use crate::cluster::{Cluster, State};
+use crate::cluster::{Cluster, StoredObjects};
 use crate::copies::{self, CANDIDATES_MAX};
 use crate::records::{self, Scope, Stored};
 use crate::refusal::Refusal;
@@ -24,7 +24,7 @@ const ALL_IMAGES_MAX: usize = 2000;
 /// Number of attempts to write a record that others change.
 const WRITES_MAX: usize = 5;
 
-/// A request of a user who may push under this name. It holds no [`State`], which would keep old objects in memory during a transfer.
+/// A request of a user who may push under this name. It holds no [`StoredObjects`], which would keep old objects in memory during a transfer.
 pub(crate) struct Push<'a> {
     cluster: &'a Cluster,
     scope: Scope,
@@ -161,7 +161,7 @@ impl<'a> Push<'a> {
 
     /// Makes the second copy. If that fails, the push has still succeeded, and the leader tries again.
     async fn complete(&self, mut image: Image) -> Image {
-        let read = |state: &State| {
+        let read = |state: &StoredObjects| {
             self.scope.find(state, &self.name).filter(|stored| stored.record.image.digest == image.digest)
         };
         let stored = read(&self.cluster.recent().await);
@@ -209,7 +209,7 @@ impl<'a> Push<'a> {
         self.cluster.state().candidates(&self.scope.namespace, CANDIDATES_MAX)
     }
 
-    fn check_limits(&self, state: &State, blobs: &BTreeSet<Blob>) -> Result<(), Refusal> {
+    fn check_limits(&self, state: &StoredObjects, blobs: &BTreeSet<Blob>) -> Result<(), Refusal> {
         let (key, mut others) = (self.scope.key(&self.name), self.scope.images(state));
         others.retain(|other| other.key != key);
         let counted = records::entries(state)

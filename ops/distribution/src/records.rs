@@ -9,7 +9,7 @@ use nodeagent::ImageName;
 use raft_store::{Entry, Revision};
 use runtime::Resource;
 
-use crate::cluster::{Cluster, SYSTEM, State, hash};
+use crate::cluster::{Cluster, SYSTEM, StoredObjects, hash};
 use crate::refusal::Refusal;
 
 const STORED_AS: &str = "configmaps";
@@ -40,7 +40,7 @@ pub(crate) struct Known(BTreeMap<String, Stored>);
 
 impl Known {
     /// Returns the revision of the state.
-    pub(crate) fn refresh(&mut self, state: &State) -> Revision {
+    pub(crate) fn refresh(&mut self, state: &StoredObjects) -> Revision {
         let mut before = std::mem::take(&mut self.0);
         for entry in entries(state) {
             let unchanged =
@@ -61,7 +61,7 @@ impl Known {
 
 impl Scope {
     /// The scope of an existing namespace, or of all if the name is empty.
-    pub(crate) fn of(state: &State, namespace: &str) -> Result<Self, Refusal> {
+    pub(crate) fn of(state: &StoredObjects, namespace: &str) -> Result<Self, Refusal> {
         if namespace.is_empty() {
             return Ok(Self::default());
         }
@@ -80,12 +80,12 @@ impl Scope {
         format!("{}{}.{}", self.prefix(), hash(&name.repository), hash(&name.version))
     }
 
-    pub(crate) fn images(&self, state: &State) -> Vec<Stored> {
+    pub(crate) fn images(&self, state: &StoredObjects) -> Vec<Stored> {
         self.with_prefix(state, &self.prefix())
     }
 
     /// The image that a name means. A digest means one that has a tag in the repository.
-    pub(crate) fn find(&self, state: &State, name: &ImageName) -> Option<Stored> {
+    pub(crate) fn find(&self, state: &StoredObjects, name: &ImageName) -> Option<Stored> {
         let Some(digest) = name.version.strip_prefix('@') else {
             return Stored::read(state, &self.key(name)).filter(|stored| stored.record.belongs_to(&self.uid));
         };
@@ -93,7 +93,7 @@ impl Scope {
         tagged.into_iter().find(|stored| stored.record.image.digest == digest)
     }
 
-    fn with_prefix(&self, state: &State, prefix: &str) -> Vec<Stored> {
+    fn with_prefix(&self, state: &StoredObjects, prefix: &str) -> Vec<Stored> {
         let all = state.with_prefix(STORED_AS, prefix).filter_map(|entry| Stored::of(state, entry));
         all.filter(|stored| stored.record.belongs_to(&self.uid)).collect()
     }
@@ -104,17 +104,17 @@ impl Scope {
 }
 
 impl Stored {
-    pub(crate) fn read(state: &State, key: &str) -> Option<Self> {
+    pub(crate) fn read(state: &StoredObjects, key: &str) -> Option<Self> {
         Self::of(state, state.view.find(STORED_AS, SYSTEM, key)?)
     }
 
-    pub(crate) fn of(state: &State, entry: &Entry) -> Option<Self> {
+    pub(crate) fn of(state: &StoredObjects, entry: &Entry) -> Option<Self> {
         let record = Record::of(&state.decode(entry)?)?;
         Some(Self { key: entry.object.key.name.to_string(), revision: Some(entry.revision), record })
     }
 
     /// Whether its namespace was deleted.
-    pub(crate) fn is_orphan(&self, state: &State) -> bool {
+    pub(crate) fn is_orphan(&self, state: &StoredObjects) -> bool {
         !Scope::of(state, &self.record.image.namespace).is_ok_and(|scope| self.record.belongs_to(&scope.uid))
     }
 
@@ -129,12 +129,12 @@ impl Stored {
 }
 
 /// The entries of all records.
-pub(crate) fn entries(state: &State) -> impl Iterator<Item = &Entry> {
+pub(crate) fn entries(state: &StoredObjects) -> impl Iterator<Item = &Entry> {
     state.with_prefix(STORED_AS, PUSHED).map(|entry| &**entry)
 }
 
 /// All records.
-pub(crate) fn all(state: &State) -> impl Iterator<Item = Stored> {
+pub(crate) fn all(state: &StoredObjects) -> impl Iterator<Item = Stored> {
     entries(state).filter_map(|entry| Stored::of(state, entry))
 }
 

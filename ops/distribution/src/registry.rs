@@ -62,7 +62,7 @@ enum Grant<'a> {
 
 /// What a registry has said about a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Resolution {
     /// `login` is the index of the accepted one; `None` if the image needs no pull secret.
     Found { digest: String, login: Option<usize> },
     /// It does not have the image, or gives it to none of the logins.
@@ -98,9 +98,9 @@ impl Resolver {
         name: &ImageName,
         logins: &[PullLogin],
         known: &[String],
-    ) -> (Answer, Vec<String>) {
+    ) -> (Resolution, Vec<String>) {
         // A refusal counts also if another address of the registry is silent.
-        let mut failed = Answer::Away;
+        let mut failed = Resolution::Away;
         let asking = async {
             for source in
                 self.sources.as_ref().map(|sources| sources.manifest_sources(name)).unwrap_or_default()
@@ -115,15 +115,15 @@ impl Resolver {
                         Ok((digest, new))
                             if name.version.strip_prefix('@').is_none_or(|wanted| wanted == digest) =>
                         {
-                            return Some((Answer::Found { digest, login: index }, new));
+                            return Some((Resolution::Found { digest, login: index }, new));
                         }
-                        Ok(_) | Err(Failure::Refused) if source.is_registry => failed = Answer::Refused,
+                        Ok(_) | Err(Failure::Refused) if source.is_registry => failed = Resolution::Refused,
                         Ok(_) | Err(Failure::Refused) => {}
                         Err(Failure::Away(why)) => {
                             tracing::info!(image = %name, why, "a registry or a mirror does not respond");
                             // The author of a pod can make its login fail, which must not undo the refusal before it.
                             if index.is_none() {
-                                failed = Answer::Away;
+                                failed = Resolution::Away;
                                 break;
                             }
                         }
@@ -393,14 +393,14 @@ mod tests {
         let mut resolver = Resolver::new(Some(ImageSources::default()), Proxies::default());
         let name = |image: &str| ImageName::parse(&format!("{front}/{image}:1")).unwrap();
         resolver.named.push(front.to_string());
-        assert_eq!(resolver.resolve(&name("public"), &[], &[]).await.0, Answer::Away);
+        assert_eq!(resolver.resolve(&name("public"), &[], &[]).await.0, Resolution::Away);
         assert_eq!(*requests.lock().unwrap(), 0);
         resolver.named.push(back.to_string());
         assert!(matches!(
             resolver.resolve(&name("public"), &[], &[]).await.0,
-            Answer::Found { login: None, .. }
+            Resolution::Found { login: None, .. }
         ));
-        assert_eq!(resolver.resolve(&name("private"), &[login("ann")], &[]).await.0, Answer::Refused);
+        assert_eq!(resolver.resolve(&name("private"), &[login("ann")], &[]).await.0, Resolution::Refused);
     }
 
     fn login(user: &str) -> PullLogin {
@@ -414,28 +414,28 @@ mod tests {
         let address = serve(axum::Router::new().fallback(respond)).await;
         let mut resolver = Resolver::new(Some(ImageSources::default()), Proxies::default());
         let public = ImageName::parse(&format!("{address}/public:1")).unwrap();
-        assert_eq!(resolver.resolve(&public, &[], &[]).await.0, Answer::Away);
+        assert_eq!(resolver.resolve(&public, &[], &[]).await.0, Resolution::Away);
         resolver.named.push(address.to_string());
         // The digest in the header counts only if its manifest was read before.
         let (claimed, digest) =
             (format!("sha256:{}", "a".repeat(64)), format!("sha256:{:x}", Sha256::digest(INDEX)));
-        let found = |login| Answer::Found { digest: digest.clone(), login };
+        let found = |login| Resolution::Found { digest: digest.clone(), login };
         assert_eq!(resolver.resolve(&public, &[], &[]).await, (found(None), vec![digest.clone()]));
         let again = resolver.resolve(&public, &[], std::slice::from_ref(&claimed)).await;
-        assert_eq!(again, (Answer::Found { digest: claimed, login: None }, Vec::new()));
+        assert_eq!(again, (Resolution::Found { digest: claimed, login: None }, Vec::new()));
         let other = format!("public@sha256:{}", "b".repeat(64));
         for (image, users, expected) in [
             ("public:1", "ann", found(None)),
             ("private:1", "eve ann", found(Some(1))),
-            ("private:1", "eve", Answer::Refused),
-            ("private:1", "bad", Answer::Refused),
-            ("private:1", "odd", Answer::Refused),
+            ("private:1", "eve", Resolution::Refused),
+            ("private:1", "bad", Resolution::Refused),
+            ("private:1", "odd", Resolution::Refused),
             ("private:1", "odd ann", found(Some(1))),
             ("moved:1", "", found(None)),
-            ("private:1", "", Answer::Refused),
-            (other.as_str(), "", Answer::Refused),
-            ("busy:1", "ann", Answer::Away),
-            ("page:1", "", Answer::Away),
+            ("private:1", "", Resolution::Refused),
+            (other.as_str(), "", Resolution::Refused),
+            ("busy:1", "ann", Resolution::Away),
+            ("page:1", "", Resolution::Away),
         ] {
             let (name, logins) =
                 (ImageName::parse(&format!("{address}/{image}")), users.split_whitespace().map(login));

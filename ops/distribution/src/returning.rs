@@ -16,7 +16,7 @@ use kontiki_backup::schedule::Schedule;
 use tokio::time::Instant;
 
 use crate::agents::Agent;
-use crate::cluster::{Cluster, State};
+use crate::cluster::{Cluster, StoredObjects};
 use crate::copies::CANDIDATES_MAX;
 use crate::records::{Known, Stored};
 use crate::refusal::Refusal;
@@ -110,7 +110,7 @@ impl Returner<'_> {
         due
     }
 
-    fn sources(&self, state: &State, stored: &Stored) -> Vec<ImageBackups> {
+    fn sources(&self, state: &StoredObjects, stored: &Stored) -> Vec<ImageBackups> {
         let restored = self.restored.iter().map(|(backups, _)| backups.clone());
         let scheduled = Schedule::of(&state.view).ok().flatten().map(|schedule| schedule.directory);
         let destinations = stored.record.backup.clone().into_iter().chain(scheduled);

@@ -15,7 +15,7 @@ use runtime::events::Style;
 use runtime::{Client, Recorder, Regarding, Severity};
 use tokio_util::sync::CancellationToken;
 
-use crate::inventory::{State, Volume};
+use crate::inventory::{StoredObjects, Volume};
 use crate::turns::Turns;
 
 /// Tells whether another server has answered this one lately.
@@ -83,23 +83,23 @@ impl Context {
     }
 
     /// The objects as this server has them now.
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> StoredObjects {
         self.state_of(self.store.view())
     }
 
     /// An earlier state, with the keys of this server.
-    pub(crate) fn state_of(&self, view: View) -> State {
-        State::new(view, Some(self.keyring.clone()))
+    pub(crate) fn state_of(&self, view: View) -> StoredObjects {
+        StoredObjects::new(view, Some(self.keyring.clone()))
     }
 
     /// The objects with every write that was acknowledged before the call.
-    pub async fn current(&self) -> Result<State, Failure> {
+    pub async fn current(&self) -> Result<StoredObjects, Failure> {
         let view = self.store.linearizable().await.map_err(|error| {
             Failure::new(Code::Unavailable, "cannot read the current state of the cluster")
                 .why(error)
                 .fix("see `kontiki status`")
         })?;
-        Ok(State::new(view, Some(self.keyring.clone())))
+        Ok(StoredObjects::new(view, Some(self.keyring.clone())))
     }
 
     /// Fails while the disk with the backups of the schedule is missing, which would look as if there were none.

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use access::seal::Keyring;
-use api_objects::copies::{self, Place, Space};
+use api_objects::copies::{self, Space, VolumeCopy};
 use api_objects::directories::{self, HOSTNAME, annotation};
 use api_objects::ids::{ClaimUid, VolumeName};
 use api_objects::tree::{at, list_at, str_at};
@@ -23,7 +23,7 @@ pub const PERSISTENT_VOLUMES: Resource = Resource::cluster("", "v1", VOLUMES, "P
 
 /// All objects at one revision, with the keys for those that are encrypted.
 #[derive(Clone)]
-pub struct State {
+pub struct StoredObjects {
     view: View,
     keyring: Option<Arc<Keyring>>,
 }
@@ -31,12 +31,12 @@ pub struct State {
 /// A PersistentVolume of the built-in provisioner.
 #[derive(Clone, Debug)]
 pub struct Volume {
-    /// Its name.
+    /// The name of the PersistentVolume, which also names its directory on the node and its backups.
     pub name: VolumeName,
-    /// Its uid.
+    /// Tells it from a volume that was created again with this name.
     pub uid: String,
     /// The copy that it names.
-    pub place: Place,
+    pub place: VolumeCopy,
     /// The host name label of its node.
     pub hostname: String,
     /// The namespace of its claim, or empty.
@@ -54,7 +54,7 @@ pub struct Volume {
 /// A node, as far as volumes depend on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its name.
+    /// The name of the Node, by which a volume refers to it.
     pub name: String,
     /// Whether it has the condition Ready.
     pub is_ready: bool,
@@ -62,7 +62,7 @@ pub struct Node {
     pub space: Option<Space>,
 }
 
-impl State {
+impl StoredObjects {
     /// Without keys, encrypted objects cannot be decoded.
     pub fn new(view: View, keyring: Option<Arc<Keyring>>) -> Self {
         Self { view, keyring }
@@ -84,7 +84,7 @@ impl State {
     }
 }
 
-impl Deref for State {
+impl Deref for StoredObjects {
     type Target = View;
 
     fn deref(&self) -> &View {
@@ -94,23 +94,23 @@ impl Deref for State {
 
 impl Volume {
     /// The volume with this name, if it is a built-in one.
-    pub fn read(state: &State, name: &str) -> Option<Self> {
+    pub fn read(state: &StoredObjects, name: &str) -> Option<Self> {
         Self::of(state, state.find(VOLUMES, "", name)?)
     }
 
     /// All built-in volumes, by name.
-    pub fn all(state: &State) -> impl Iterator<Item = Self> + '_ {
+    pub fn all(state: &StoredObjects) -> impl Iterator<Item = Self> + '_ {
         state.list(VOLUMES, None, None).filter_map(|entry| Self::of(state, entry))
     }
 
     /// The volume in an entry, if it is a built-in one.
-    pub fn of(state: &State, entry: &Entry) -> Option<Self> {
+    pub fn of(state: &StoredObjects, entry: &Entry) -> Option<Self> {
         let object = state.decode(entry)?;
         let text = |path| str_at(&object, path).to_owned();
         Some(Self {
             name: VolumeName::new(&*entry.object.key.name),
             uid: entry.object.uid.to_string(),
-            place: Place::of(&object)?,
+            place: VolumeCopy::of(&object)?,
             hostname: directories::hostname(&object).to_owned(),
             namespace: text("spec.claimRef.namespace"),
             claim: text("spec.claimRef.name"),
@@ -121,18 +121,18 @@ impl Volume {
     }
 
     /// The built-in volume that a claim is bound to.
-    pub fn of_claim(state: &State, claim: &Value) -> Option<Self> {
+    pub fn of_claim(state: &StoredObjects, claim: &Value) -> Option<Self> {
         let volume = Self::read(state, str_at(claim, "spec.volumeName"))?;
         (volume.claim_uid.as_str() == str_at(claim, "metadata.uid")).then_some(volume)
     }
 
     /// The claim that it is bound to.
-    pub fn bound_claim(&self, state: &State) -> Option<Value> {
+    pub fn bound_claim(&self, state: &StoredObjects) -> Option<Value> {
         let entry = state.find(CLAIMS, &self.namespace, &self.claim)?;
         state.decode(entry).filter(|_| *entry.object.uid == *self.claim_uid)
     }
 
-    /// Its size.
+    /// The capacity in the PersistentVolume, not the space in use.
     pub fn bytes(&self) -> u64 {
         copies::bytes(&self.object)
     }
@@ -147,7 +147,7 @@ impl Volume {
         annotation(&self.object, directories::USED).is_some()
     }
 
-    /// Its backups.
+    /// What the servers have recorded in the PersistentVolume about its backups.
     pub fn status(&self) -> Status {
         Status::of(&self.object)
     }
@@ -164,7 +164,7 @@ impl Volume {
 
 impl Node {
     /// The node with this host name label. That is its name, except on a few nodes for which all labels are searched.
-    pub fn of_host(state: &State, hostname: &str) -> Option<Self> {
+    pub fn of_host(state: &StoredObjects, hostname: &str) -> Option<Self> {
         let is_it = |entry: &&Arc<Entry>| {
             let label = entry.object.labels.iter().find(|(key, _)| &**key == HOSTNAME);
             &**label.map_or(&entry.object.key.name, |(_, value)| value) == hostname
@@ -191,7 +191,7 @@ pub fn claims_of(pod: &Value) -> Vec<String> {
 
 /// A volume and the included ones that share unfinished pods with it or with each other, by name. It reads the pods that the
 /// volume's namespace has on one node.
-pub fn group(state: &State, volume: &Volume, includes: &dyn Fn(&Volume) -> bool) -> Vec<Volume> {
+pub fn group(state: &StoredObjects, volume: &Volume, includes: &dyn Fn(&Volume) -> bool) -> Vec<Volume> {
     let node = Node::of_host(state, &volume.hostname).map(|node| node.name);
     let pods = node.iter().flat_map(|node| state.by_attribute("pods", "spec.nodeName", node));
     let pods: Vec<Vec<String>> = pods
@@ -215,7 +215,7 @@ pub fn group(state: &State, volume: &Volume, includes: &dyn Fn(&Volume) -> bool)
 }
 
 /// Divides volumes into those that must be backed up at one instant.
-pub fn groups(state: &State, volumes: Vec<Volume>) -> Vec<Vec<Volume>> {
+pub fn groups(state: &StoredObjects, volumes: Vec<Volume>) -> Vec<Vec<Volume>> {
     let mut left: BTreeSet<VolumeName> = volumes.iter().map(|volume| volume.name.clone()).collect();
     let mut groups = Vec::new();
     for volume in volumes {

@@ -179,12 +179,12 @@ impl From<Error> for Failure {
 
 #[cfg(test)]
 mod tests {
-    use api_objects::copies::Place;
+    use api_objects::copies::VolumeCopy;
 
     use super::*;
 
     fn order() -> Order {
-        Order::AwaitIdle(Place::parse("pvc-a").unwrap())
+        Order::AwaitIdle(VolumeCopy::parse("pvc-a").unwrap())
     }
 
     #[tokio::test(start_paused = true)]

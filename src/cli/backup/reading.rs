@@ -13,7 +13,7 @@ use kontiki_backup::images;
 use kontiki_backup::request::open;
 use kontiki_cluster::keys::file::KeyFile;
 use kontiki_volumes::backups::{self, Checked, Completeness, Destination, Password, Repository, Verifier};
-use kontiki_volumes::inventory::{State, Volume};
+use kontiki_volumes::inventory::{StoredObjects, Volume};
 use raft_store::View;
 use volume_data::jobs::Share;
 use volume_data::orders::Snapshot;
@@ -118,7 +118,7 @@ impl VolumeBackups<'_> {
                 .ok()
                 .map(|file| file.keyring),
         };
-        let state = State::new(view.clone(), keyring.map(Arc::new));
+        let state = StoredObjects::new(view.clone(), keyring.map(Arc::new));
         let own = self.keys.and_then(Keys::volume_password).or_else(|| Password::in_state(&state));
         let is_own = own.is_some();
         let password = if is_own || !needs_password { own } else { self.password().await };

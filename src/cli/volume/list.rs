@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories;
 use api_objects::tree::{list_at, str_at};
 use api_objects::volume_backups::Status;
@@ -117,7 +117,7 @@ impl List {
 impl<'a> Row<'a> {
     fn of(claim: &'a Value, volume: Option<&'a Value>) -> Self {
         let bytes = |path: &str| values::quantity::whole(str_at(claim, path));
-        let own = volume.filter(|volume| Place::of(volume).is_some());
+        let own = volume.filter(|volume| VolumeCopy::of(volume).is_some());
         Self {
             namespace: str_at(claim, "metadata.namespace"),
             claim: str_at(claim, "metadata.name"),

@@ -12,7 +12,7 @@ use crate::resources::encoding::reply::{self, Reply};
 use crate::resources::request::options::{DeleteOptions, WriteOptions, WriteVerb};
 use crate::resources::status::{ApiError, ApiResult, Cause, GroupResource};
 use crate::state::context::Context;
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::claim_uid;
 use bytes::Bytes;
 use json_tree::json;
@@ -224,7 +224,8 @@ fn volume_warning(context: &Context, view: &View, pod: &Tree) -> Option<String> 
         objects.core("persistentvolumeclaims", namespace, name).is_some_and(|claim| {
             let volume = objects.core("persistentvolumes", "", tree::str_at(&claim, "spec.volumeName"));
             volume.is_some_and(|volume| {
-                Place::of(&volume).is_some() && claim_uid(&volume) == tree::str_at(&claim, "metadata.uid")
+                VolumeCopy::of(&volume).is_some()
+                    && claim_uid(&volume) == tree::str_at(&claim, "metadata.uid")
             })
         })
     };

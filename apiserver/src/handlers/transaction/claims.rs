@@ -7,7 +7,7 @@ use super::item::{GeneratedItem, Item, Link};
 use crate::handlers::history::unreadable;
 use crate::resources::status::ApiResult;
 use crate::state::context::Context;
-use api_objects::copies::{LOCK, Place};
+use api_objects::copies::{LOCK, VolumeCopy};
 use api_objects::directories::{self, Data, HOSTNAME, RECLAIMING, USED};
 use api_objects::provisioning::{self, FILLED_BY, SELECTED_NODE};
 use api_objects::volume_backups::Status;
@@ -123,7 +123,7 @@ impl Claim<'_> {
         if directories::owner(&last) != directories::owner(&then) {
             return Ok(Outcome::Empty("was given to another claim".to_owned()));
         }
-        if Place::of(&last).is_none() {
+        if VolumeCopy::of(&last).is_none() {
             return Ok(self.of_driver(last, exists));
         }
         if exists {
@@ -212,7 +212,7 @@ pub(super) fn renew_volume(context: &Context, now: &View, volume: &mut Tree) -> 
         ["namespace", "name", "uid"].map(|part| str_at(&volume["spec"]["claimRef"], part).to_owned());
     let has_claim =
         now.find("persistentvolumeclaims", &namespace, &name).is_some_and(|claim| *claim.object.uid == *uid);
-    if Place::of(volume).is_some() {
+    if VolumeCopy::of(volume).is_some() {
         warnings.extend(missing_data(context, now, volume)?.map(|missing| match missing {
             Absence::Gone(why) => format!("has no data, because {why}; {}", start_empty(volume)),
             Absence::Perhaps(text) => text,

@@ -20,7 +20,7 @@ pub const MEDIA_TYPES: [&str; 4] = [
 pub struct Descriptor {
     /// The format of the blob.
     pub media_type: String,
-    /// Its digest.
+    /// `sha256:` and the hash of the blob that it refers to.
     pub digest: String,
     /// Its size in bytes.
     pub size: u64,

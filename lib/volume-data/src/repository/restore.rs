@@ -18,7 +18,7 @@ use crate::failure::{Context as _, Error, Result, quoted};
 use crate::link::Link;
 use crate::orders::{Outcome, RepositoryKey};
 use crate::requests::{Kind as FileKind, Name, hash};
-use crate::tree::{Entry, Kind, Step, Writer, join};
+use crate::tree::{Entry, FileChange, Kind, Writer, join};
 
 /// The limits of a batch: two packs, or as many small files as fit into half of one.
 const BATCH_BYTES_MAX: u64 = 16 << 20;
@@ -42,7 +42,7 @@ struct Restore<'a> {
 }
 
 enum Item {
-    Step(Step),
+    Change(FileChange),
     Entry(Entry),
     Blob { id: DataId, offset: u64 },
     Close,
@@ -96,12 +96,12 @@ impl Restore<'_> {
         match entry.kind {
             Kind::Directory => {
                 if !path.is_empty() {
-                    self.push(Item::Step(Step::Directory(path.clone())))?;
+                    self.push(Item::Change(FileChange::Directory(path.clone())))?;
                 }
                 for node in self.nodes(node.subtree)? {
                     self.node(join(&path, node.name().as_bytes())?, &node)?;
                 }
-                self.push(Item::Step(Step::Complete(entry)))
+                self.push(Item::Change(FileChange::Complete(entry)))
             }
             Kind::File => self.push(Item::Entry(entry)).and_then(|()| self.content(&path, node)),
             _ => self.push(Item::Entry(entry)),
@@ -178,7 +178,7 @@ impl Restore<'_> {
 
     fn write(&mut self, item: Item) -> Result<()> {
         match item {
-            Item::Step(step) => self.writer.apply(step),
+            Item::Change(step) => self.writer.apply(step),
             Item::Entry(entry) => {
                 let key = entry.is_linked().then_some((entry.stamp.device, entry.stamp.inode));
                 let known = key.filter(|key| self.writer.has_link(*key));
@@ -186,14 +186,14 @@ impl Restore<'_> {
                 match known {
                     Some(key) => {
                         self.link.advance(entry.bytes());
-                        self.writer.apply(Step::Link(entry.path, key))
+                        self.writer.apply(FileChange::Link(entry.path, key))
                     }
-                    None => self.writer.apply(Step::Create(entry, key)),
+                    None => self.writer.apply(FileChange::Create(entry, key)),
                 }
             }
             Item::Blob { .. } | Item::Close if self.is_link => Ok(()),
             Item::Blob { id, offset } => self.blob(id, offset),
-            Item::Close => self.writer.apply(Step::Close),
+            Item::Close => self.writer.apply(FileChange::Close),
         }
     }
 
@@ -210,7 +210,7 @@ impl Restore<'_> {
             if block == &ZEROS[..block.len()] {
                 let end = blob.len().min(at);
                 if start < end {
-                    self.writer.apply(Step::Data(offset + start as u64, blob.slice(start..end)))?;
+                    self.writer.apply(FileChange::Data(offset + start as u64, blob.slice(start..end)))?;
                 }
                 start = at + ZEROS.len();
             }

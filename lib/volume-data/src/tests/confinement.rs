@@ -8,7 +8,7 @@ use super::trees::Random;
 use super::*;
 use crate::orders::Snapshot;
 use crate::requests::{Action, Kind, Name, Request, hash};
-use crate::tree::{self, Entry, Stamp, Step, Writer};
+use crate::tree::{self, Entry, FileChange, Stamp, Writer};
 
 /// Sends requests with their content and then `Done`, as a node without a worker.
 fn request(
@@ -99,7 +99,7 @@ fn no_step_writes_outside_of_the_volume() {
     let entry =
         |path: &str, kind| Entry { path: path.to_owned().into(), kind, stamp, attributes: Vec::new() };
     let link = |path: &str, to: &Path| {
-        Step::Create(
+        FileChange::Create(
             entry(path, tree::Kind::Symlink(to.display().to_string().into())),
             Some((0, path.len() as u64)),
         )
@@ -109,7 +109,7 @@ fn no_step_writes_outside_of_the_volume() {
     for step in [
         link("directory", &site.files),
         link("file", &secret),
-        Step::Create(entry("fifo", tree::Kind::Fifo), None),
+        FileChange::Create(entry("fifo", tree::Kind::Fifo), None),
     ] {
         writer.apply(step).unwrap();
     }
@@ -124,24 +124,24 @@ fn no_step_writes_outside_of_the_volume() {
         "a\0b",
     ] {
         let steps = [
-            Step::Create(entry(path, tree::Kind::File), None),
-            Step::Patch(entry(path, tree::Kind::File)),
-            Step::Directory(path.to_owned().into()),
-            Step::Remove(path.to_owned().into()),
-            Step::Link(path.to_owned().into(), (0, 4)),
-            Step::Complete(entry(path, tree::Kind::Directory)),
+            FileChange::Create(entry(path, tree::Kind::File), None),
+            FileChange::Patch(entry(path, tree::Kind::File)),
+            FileChange::Directory(path.to_owned().into()),
+            FileChange::Remove(path.to_owned().into()),
+            FileChange::Link(path.to_owned().into(), (0, 4)),
+            FileChange::Complete(entry(path, tree::Kind::Directory)),
         ];
         steps.into_iter().for_each(|step| assert!(writer.apply(step).is_err(), "{path}"));
     }
     for path in ["directory", "file", "fifo"] {
-        assert!(writer.apply(Step::Patch(entry(path, tree::Kind::File))).is_err(), "{path}");
-        assert!(writer.apply(Step::Complete(entry(path, tree::Kind::Directory))).is_err(), "{path}");
+        assert!(writer.apply(FileChange::Patch(entry(path, tree::Kind::File))).is_err(), "{path}");
+        assert!(writer.apply(FileChange::Complete(entry(path, tree::Kind::Directory))).is_err(), "{path}");
     }
     for step in [
-        Step::Create(entry("file", tree::Kind::File), None),
-        Step::Data(0, "x".into()),
-        Step::Close,
-        Step::Remove("directory".into()),
+        FileChange::Create(entry("file", tree::Kind::File), None),
+        FileChange::Data(0, "x".into()),
+        FileChange::Close,
+        FileChange::Remove("directory".into()),
     ] {
         writer.apply(step).unwrap();
     }

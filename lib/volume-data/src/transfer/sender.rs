@@ -15,7 +15,9 @@ use crate::failure::{Context as _, Error, Result};
 use crate::instant::{Content, Copier, Record, View};
 use crate::link::{Link, Stream};
 use crate::requests::sha256;
-use crate::tree::{Contents, Entry, Kind, LinkKey, Log, LogWriter, Records, Step, Time, compare, encode};
+use crate::tree::{
+    Contents, Entry, FileChange, Kind, LinkKey, Log, LogWriter, Records, Time, compare, encode,
+};
 
 /// The hashes of a terabyte take 350 MB of scratch space.
 const PIECE_BYTES: u64 = 128 << 10;
@@ -81,13 +83,13 @@ impl<'a> Sender<'a> {
         let (mut records, mut open) = (view.records.records(), Vec::<Entry>::new());
         while let Some(Record { entry, .. }) = records.take()? {
             while let Some(directory) = open.pop_if(|directory| !directory.contains(&entry.path)) {
-                self.send(&Step::Complete(directory))?;
+                self.send(&FileChange::Complete(directory))?;
             }
             if entry.is_directory() {
                 open.push(entry);
             }
         }
-        open.into_iter().rev().try_for_each(|directory| self.send(&Step::Complete(directory)))?;
+        open.into_iter().rev().try_for_each(|directory| self.send(&FileChange::Complete(directory)))?;
         self.stream.flush().cannot("send the files")
     }
 
@@ -129,7 +131,7 @@ impl Pass<'_, '_> {
         };
         match (entry.is_directory(), record.content) {
             (true, _) if before.is_some() || entry.path.is_empty() => Ok(()),
-            (true, _) => self.sender.send(&Step::Directory(entry.path.clone())),
+            (true, _) => self.sender.send(&FileChange::Directory(entry.path.clone())),
             (false, Content::Same) => {
                 while let Some(piece) = self.take_piece(before, u64::MAX)? {
                     self.pieces.push(&Piece { file: record.number, ..piece })?;
@@ -164,7 +166,7 @@ impl Pass<'_, '_> {
         if self.removed.as_ref().is_some_and(|removed| removed.contains(&entry.path)) {
             return Ok(());
         }
-        self.sender.send(&Step::Remove(entry.path.clone())).map(|()| self.removed = Some(entry))
+        self.sender.send(&FileChange::Remove(entry.path.clone())).map(|()| self.removed = Some(entry))
     }
 
     /// A hot file waits for a later pass, because a further name must not be linked to an inexact copy.
@@ -173,7 +175,7 @@ impl Pass<'_, '_> {
         let identity = (entry.stamp.device, entry.stamp.inode, entry.stamp.changed);
         let known = sender.linked.get(&identity).copied();
         if known.is_some() || record.content == Content::Hot {
-            return known.map_or(Ok(()), |key| sender.send(&Step::Link(entry.path.clone(), key)));
+            return known.map_or(Ok(()), |key| sender.send(&FileChange::Link(entry.path.clone(), key)));
         }
         sender.keys_used += 1;
         let key = (0, sender.keys_used);
@@ -187,17 +189,17 @@ impl Pass<'_, '_> {
     fn entry(&mut self, record: &Record, before: Option<u64>, key: Option<LinkKey>) -> Result<bool> {
         let entry = record.entry.clone();
         if entry.kind != Kind::File {
-            return self.sender.send(&Step::Create(entry, key)).map(|()| true);
+            return self.sender.send(&FileChange::Create(entry, key)).map(|()| true);
         }
         let sent = self.view.open(record).map_err(Interruption::from).and_then(|contents| {
             let patched = if self.has_pieces(before)? { before } else { None };
             self.sender.send(&if patched.is_some() {
-                Step::Patch(entry)
+                FileChange::Patch(entry)
             } else {
-                Step::Create(entry, key)
+                FileChange::Create(entry, key)
             })?;
             let sent = self.contents(record, &contents, patched);
-            self.sender.send(&Step::Close)?;
+            self.sender.send(&FileChange::Close)?;
             sent
         });
         match sent {
@@ -220,7 +222,7 @@ impl Pass<'_, '_> {
         while offset < contents.bytes() {
             let data = contents.next_data(offset)?.unwrap_or(contents.bytes()..contents.bytes());
             if patched.is_some() && data.start > offset {
-                self.sender.send(&Step::Hole(offset..data.start))?;
+                self.sender.send(&FileChange::Hole(offset..data.start))?;
             }
             offset = data.start;
             while offset < data.end {
@@ -251,7 +253,7 @@ impl Pass<'_, '_> {
             self.pieces.push(&Piece { file: record.number, offset, hash })?;
         }
         if !is_there {
-            self.sender.send(&Step::Data(offset, bytes.into()))?;
+            self.sender.send(&FileChange::Data(offset, bytes.into()))?;
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ pub(crate) type LinkKey = (u64, u64);
 
 /// Nodes of different versions exchange these, so variants and fields must keep their order.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Step {
+pub(crate) enum FileChange {
     /// Creates a directory.
     Directory(Bytes),
     /// Removes a path with all that is below it, if it exists.
@@ -93,30 +93,30 @@ impl Writer {
         self.links.as_ref().is_some_and(|links| root::status(links, link_name(key).as_bytes()).is_ok())
     }
 
-    pub fn apply(&mut self, step: Step) -> Result<()> {
+    pub fn apply(&mut self, step: FileChange) -> Result<()> {
         match (step, &self.open) {
-            (Step::Data(offset, bytes), Some(open)) => {
+            (FileChange::Data(offset, bytes), Some(open)) => {
                 open.file.write_all_at(&bytes, offset).cannot_at("write", &open.entry.path)
             }
-            (Step::Hole(range), Some(open)) => {
+            (FileChange::Hole(range), Some(open)) => {
                 let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
                 let length = range.end.saturating_sub(range.start);
                 fs::fallocate(&open.file, flags, range.start, length).cannot_at("write", &open.entry.path)
             }
-            (Step::Close, Some(_)) => self.close(),
-            (Step::Directory(path), None) => {
+            (FileChange::Close, Some(_)) => self.close(),
+            (FileChange::Directory(path), None) => {
                 self.at(&path, "create", |parent, name| Ok(fs::mkdirat(parent, name, Mode::RWXU)?))
             }
-            (Step::Remove(path), None) => self.at(&path, "remove", remove),
-            (Step::Create(entry, key), None) => self.create(entry, key),
-            (Step::Patch(entry), None) if entry.kind == Kind::File => {
+            (FileChange::Remove(path), None) => self.at(&path, "remove", remove),
+            (FileChange::Create(entry, key), None) => self.create(entry, key),
+            (FileChange::Patch(entry), None) if entry.kind == Kind::File => {
                 let (file, _) = self
                     .at(&entry.path, "open", |parent, name| root::open_file(parent, name, OFlags::WRONLY))?;
                 self.open = Some(OpenFile { file, entry, is_new: false });
                 Ok(())
             }
-            (Step::Link(path, key), None) => self.link(&path, key),
-            (Step::Complete(entry), None) if entry.is_directory() => self.complete(&entry),
+            (FileChange::Link(path, key), None) => self.link(&path, key),
+            (FileChange::Complete(entry), None) if entry.is_directory() => self.complete(&entry),
             _ => Err(Error::Invalid("the files arrive in an invalid order".to_owned())),
         }
     }

@@ -78,7 +78,7 @@ impl Visitor for Newest {
 mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
-    use api_objects::copies::Place;
+    use api_objects::copies::VolumeCopy;
 
     use super::*;
 
@@ -88,7 +88,7 @@ mod tests {
             [("pvc-a_first", 5, true), ("pvc-a_first", 4, false), ("pvc-a", 5, false)]
         {
             let root = tempfile::tempdir().unwrap();
-            let kept = DeletedVolume { since: 5, place: Place::parse(name).unwrap(), owner: None };
+            let kept = DeletedVolume { since: 5, place: VolumeCopy::parse(name).unwrap(), owner: None };
             let directory = root.path().join(kept.file());
             fs::create_dir_all(directory.join("data/tables")).unwrap();
             let file = fs::File::create(directory.join("data/tables/one")).unwrap();

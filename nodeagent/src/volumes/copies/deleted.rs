@@ -6,7 +6,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use ::runtime::{PatchKind, Resource, failure};
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::{self as rules, KEPT, ROOT};
 use api_objects::kept;
 use json_tree::{Value, json};
@@ -111,7 +111,7 @@ pub async fn object_state(shared: &Shared, deleted: &DeletedVolume) -> io::Resul
 
 fn judge(deleted: &DeletedVolume, volume: Option<&Value>, node: &str) -> ObjectState {
     // A volume whose source is not understood may still need the data.
-    let names_it = |volume: &Value| Place::of(volume).is_none_or(|named| named == deleted.place);
+    let names_it = |volume: &Value| VolumeCopy::of(volume).is_none_or(|named| named == deleted.place);
     match volume.filter(|volume| names_it(volume) && deleted.may_go_to(volume)) {
         None => ObjectState::Gone,
         Some(volume) if rules::is_released(volume, node) => ObjectState::Terminating,
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn data_is_given_up_only_if_its_volume_is_gone_or_names_other_data() {
-        let place = |name| Place::parse(name).unwrap();
+        let place = |name| VolumeCopy::parse(name).unwrap();
         let naming = |name| {
             let mut volume = json!({
                 "metadata": {"name": "pvc-a", "annotations": {PROVISIONED_BY: PROVISIONER}},

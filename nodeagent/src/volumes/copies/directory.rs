@@ -20,7 +20,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use jiff::Timestamp;
 use json_tree::Value;
 use rustix::fs::FallocateFlags;
@@ -50,7 +50,7 @@ const UNSERVED: &str = "unserved";
 #[derive(Clone, Debug)]
 pub(super) struct CopyDirectory {
     pub(super) root: PathBuf,
-    pub(super) place: Place,
+    pub(super) place: VolumeCopy,
     /// The directory below which the volumes of pods are mounted.
     pub(super) pods_dir: PathBuf,
 }

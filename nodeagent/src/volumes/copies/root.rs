@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::{self, USED};
 use json_tree::Value;
 
@@ -32,7 +32,7 @@ pub(super) struct VolumeRoot<'a>(pub(super) &'a Path);
 pub struct DeletedVolume {
     /// The second in which it was set aside.
     pub since: i64,
-    pub place: Place,
+    pub place: VolumeCopy,
     /// `None` for a retired copy.
     pub owner: Option<String>,
 }
@@ -44,7 +44,11 @@ impl DeletedVolume {
             Some(name) => (name, None),
             None => rest.strip_prefix(DELETED)?.split_once('.').map(|(name, owner)| (name, Some(owner)))?,
         };
-        Some(Self { since: since.parse().ok()?, place: Place::parse(name)?, owner: owner.map(str::to_owned) })
+        Some(Self {
+            since: since.parse().ok()?,
+            place: VolumeCopy::parse(name)?,
+            owner: owner.map(str::to_owned),
+        })
     }
 
     /// The name of its directory.
@@ -72,8 +76,9 @@ impl VolumeRoot<'_> {
     }
 
     /// The copies that are neither deleted nor retired.
-    pub(super) fn places(self) -> io::Result<Vec<Place>> {
-        let mut places: Vec<Place> = self.files()?.iter().filter_map(|file| Place::parse(file)).collect();
+    pub(super) fn places(self) -> io::Result<Vec<VolumeCopy>> {
+        let mut places: Vec<VolumeCopy> =
+            self.files()?.iter().filter_map(|file| VolumeCopy::parse(file)).collect();
         places.sort();
         Ok(places)
     }
@@ -125,13 +130,13 @@ impl VolumeRoot<'_> {
             return Ok(());
         }
         let owner = Some(directories::owner(volume)).filter(|owner| directories::is_plain(owner));
-        let place = Place::parse(name).ok_or(io::ErrorKind::InvalidInput)?;
+        let place = VolumeCopy::parse(name).ok_or(io::ErrorKind::InvalidInput)?;
         let deleted = DeletedVolume { since: now, place, owner: Some(owner.unwrap_or("unknown").to_owned()) };
         self.rename(name, &deleted.file())
     }
 
     /// Renames the directory of a copy that its volume no longer names.
-    pub(super) fn retire(self, place: &Place, now: i64) -> io::Result<()> {
+    pub(super) fn retire(self, place: &VolumeCopy, now: i64) -> io::Result<()> {
         let _held = renaming();
         self.rename(
             &place.directory(),
@@ -152,7 +157,7 @@ impl VolumeRoot<'_> {
     }
 
     /// What a copy was before [`Self::borrow`], if it is borrowed.
-    pub(super) fn borrowed(self, place: &Place) -> Option<DeletedVolume> {
+    pub(super) fn borrowed(self, place: &VolumeCopy) -> Option<DeletedVolume> {
         place.copy.as_ref()?;
         let file = fs::read_to_string(self.0.join(place.directory()).join(BORROWED)).ok()?;
         DeletedVolume::parse(&file).filter(|kept| kept.place == *place)
@@ -166,7 +171,7 @@ impl VolumeRoot<'_> {
     }
 
     /// Makes a borrowed copy an ordinary one, because its volume has come back and a pod gets it.
-    pub(super) fn end_borrowing(self, place: &Place) -> io::Result<()> {
+    pub(super) fn end_borrowing(self, place: &VolumeCopy) -> io::Result<()> {
         let directory = self.0.join(place.directory());
         match self.borrowed(place) {
             Some(_) => {
@@ -180,7 +185,7 @@ impl VolumeRoot<'_> {
     pub(super) fn kept(self) -> io::Result<Vec<(DeletedVolume, String)>> {
         let _held = renaming();
         let found = |file: String| {
-            Some((DeletedVolume::parse(&file).or_else(|| self.borrowed(&Place::parse(&file)?))?, file))
+            Some((DeletedVolume::parse(&file).or_else(|| self.borrowed(&VolumeCopy::parse(&file)?))?, file))
         };
         let mut all = Vec::from_iter(self.files()?.into_iter().filter_map(found));
         all.sort();
@@ -277,7 +282,7 @@ mod tests {
         directories::pass_on(&mut undeleted, "second");
         root.set_aside("pvc-a", &undeleted, 9).unwrap();
         let deleted =
-            DeletedVolume { since: 9, place: Place::parse("pvc-a").unwrap(), owner: Some("a".into()) };
+            DeletedVolume { since: 9, place: VolumeCopy::parse("pvc-a").unwrap(), owner: Some("a".into()) };
         assert_eq!(root.deleted().unwrap(), std::slice::from_ref(&deleted));
         directories::pass_on(&mut undeleted, "third");
         assert_eq!(read(root, &undeleted), "precious");
@@ -293,7 +298,7 @@ mod tests {
     #[test]
     fn a_borrowed_copy_stays_listed_and_cannot_expire() {
         let folder = tempfile::tempdir().unwrap();
-        let (root, place) = (VolumeRoot(folder.path()), Place::parse("pvc-a_first").unwrap());
+        let (root, place) = (VolumeRoot(folder.path()), VolumeCopy::parse("pvc-a_first").unwrap());
         let kept = DeletedVolume { since: 5, place: place.clone(), owner: Some("a".into()) };
         fs::create_dir(folder.path().join(kept.file())).unwrap();
         root.borrow(&kept).unwrap();

@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::process::Command;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use json_tree::json;
 
 use super::directory::{Blueprint, CopyDirectory, Stage};
@@ -34,7 +34,7 @@ impl Fixture {
         }
         let [root, pods_dir] = ["volumes", "pods"].map(|name| folder.path().join(name));
         fs::create_dir_all(pods_dir.join("v")).unwrap();
-        let copy = CopyDirectory { root, place: Place::parse("pvc-a_first").unwrap(), pods_dir };
+        let copy = CopyDirectory { root, place: VolumeCopy::parse("pvc-a_first").unwrap(), pods_dir };
         let fixture = Self { copy, folder };
         fixture.copy.build(Blueprint { format, is_demanded: true, bytes: mib * MIB, stage }).unwrap();
         Some(fixture)

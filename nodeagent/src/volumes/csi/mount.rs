@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::describe::{Source, texts};
-use super::record::{MountRecord, Step, driver, report};
+use super::record::{MountPhase, MountRecord, driver, report};
 use crate::model::spec;
 use crate::objects::TokenKey;
 use crate::plugins::registry::{CallError, Socket};
@@ -54,10 +54,10 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
         staging: request.staging.clone(),
         is_attached: source.staging.is_some() && settings["attachRequired"] != false,
         repeats: settings["requiresRepublish"] == true,
-        step: known.map_or(Step::Released, |known| known.step),
+        step: known.map_or(MountPhase::Released, |known| known.step),
     };
     if mounted.is_attached {
-        begin(&shared.state, &key, &mut mounted, Step::Attaching).await?;
+        begin(&shared.state, &key, &mut mounted, MountPhase::Attaching).await?;
         request.attachment = attachment(shared, &mounted, &settings).await?;
     }
     let guard = shared.locks.lock(&mounted.unique_name()).await;
@@ -72,7 +72,7 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
         let staging = stage(shared.state.clone(), socket.clone(), (key.clone(), mounted), request);
         mounted = guard.run_to_end(staging).await?;
     }
-    begin(&shared.state, &key, &mut mounted, Step::Publishing).await?;
+    begin(&shared.state, &key, &mut mounted, MountPhase::Publishing).await?;
     // From here on, the record of this pod stands for the staged volume.
     shared.state.put::<MountRecord>(&mounted.left_key(), None).await?;
     source.target.parent().map_or(Ok(()), directory)?;
@@ -82,7 +82,7 @@ pub(super) async fn ensure(shared: &Shared, pod: &Pod, source: &Source) -> Resul
     if !is_ready && source.changes_group(&settings, &abilities) {
         ownership::give_to_pod(&shared.recorder, &source.target, pod).await.map_err(CsiError::ChangeGroup)?;
     }
-    begin(&shared.state, &key, &mut mounted, Step::Ready).await
+    begin(&shared.state, &key, &mut mounted, MountPhase::Ready).await
 }
 
 fn write_data(shared: &Shared, source: &Source) -> Result<(), VolumeError> {
@@ -102,7 +102,7 @@ async fn stage(
     request: Stage,
 ) -> Result<MountRecord, VolumeError> {
     let mut mounted = before.clone();
-    begin(&state, &key, &mut mounted, Step::Staging).await?;
+    begin(&state, &key, &mut mounted, MountPhase::Staging).await?;
     directory(Path::new(&request.staging))?;
     let Err(error) = socket.call::<()>("/csi.v1.Node/NodeStageVolume", &request).await else {
         return Ok(mounted);
@@ -127,7 +127,12 @@ fn is_refusal(error: &CallError) -> bool {
     matches!(error, CallError::Rpc(error) if REFUSALS.contains(&error.code))
 }
 
-async fn begin(state: &State, key: &str, mounted: &mut MountRecord, step: Step) -> Result<(), VolumeError> {
+async fn begin(
+    state: &State,
+    key: &str,
+    mounted: &mut MountRecord,
+    step: MountPhase,
+) -> Result<(), VolumeError> {
     if step > mounted.step {
         mounted.step = step;
         state.put(key, Some(&*mounted)).await?;
@@ -212,7 +217,7 @@ pub(in crate::volumes) async fn acquire(shared: &Shared, pod: &Pod, volume: &str
         staging: String::new(),
         is_attached: true,
         repeats: false,
-        step: Step::Attaching,
+        step: MountPhase::Attaching,
     };
     shared.state.put(&format!("{}/{}", spec::uid(pod), mounted.unique_name()), Some(&mounted)).await?;
     attachment(shared, &mounted, &Value::Null).await.map(drop)

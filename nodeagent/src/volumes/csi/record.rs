@@ -27,7 +27,7 @@ const PAUSE_MAX: Duration = Duration::from_mins(2);
 
 /// The last step that has begun.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
-pub(super) enum Step {
+pub(super) enum MountPhase {
     /// The volume is no longer in use, which the Node object may not say yet.
     Released,
     Attaching,
@@ -47,7 +47,7 @@ pub(super) struct MountRecord {
     pub(super) is_attached: bool,
     /// Whether the driver wants to publish the volume periodically.
     pub(super) repeats: bool,
-    pub(super) step: Step,
+    pub(super) step: MountPhase,
 }
 
 impl Record for MountRecord {
@@ -65,7 +65,7 @@ impl MountRecord {
 
     /// A restart of the machine ends all mounts.
     pub(super) fn is_ready(&self) -> bool {
-        self.step == Step::Ready
+        self.step == MountPhase::Ready
             && crate::volumes::mounts::is_mounted(Path::new(&self.target)).unwrap_or(false)
     }
 
@@ -88,7 +88,7 @@ pub(super) async fn driver(shared: &Shared, name: &str) -> Result<Socket, CsiErr
 /// The volumes that must not be detached, in order.
 pub fn in_use(shared: &Shared) -> Result<Vec<String>, StateError> {
     let all = shared.state.all::<MountRecord>("")?;
-    let used = all.iter().filter(|(_, one)| one.is_attached && one.step > Step::Released);
+    let used = all.iter().filter(|(_, one)| one.is_attached && one.step > MountPhase::Released);
     Ok(Vec::from_iter(used.map(|(_, one)| one.unique_name()).collect::<BTreeSet<_>>()))
 }
 
@@ -132,11 +132,11 @@ async fn release_one(shared: &Shared, key: &str, unique_name: &str) -> Result<()
     let _guard = shared.locks.lock(unique_name).await;
     // A new pod may have taken over a volume that was left.
     let Some(mut mounted) = shared.state.get::<MountRecord>(key)? else { return Ok(()) };
-    if mounted.step >= Step::Publishing {
+    if mounted.step >= MountPhase::Publishing {
         unmount(shared, &mounted, "/csi.v1.Node/NodeUnpublishVolume", &mounted.target).await?;
     }
-    let is_last = mounted.others(shared)?.iter().all(|other| other.step < Step::Staging);
-    if mounted.step >= Step::Staging
+    let is_last = mounted.others(shared)?.iter().all(|other| other.step < MountPhase::Staging);
+    if mounted.step >= MountPhase::Staging
         && is_last
         && !mounted.staging.is_empty()
         && let Err(error) =
@@ -146,12 +146,12 @@ async fn release_one(shared: &Shared, key: &str, unique_name: &str) -> Result<()
             return Err(error.into());
         }
         // The pod no longer has the volume, and may end. The node still reports the volume as in use.
-        let left = MountRecord { step: Step::Staging, target: String::new(), ..mounted };
+        let left = MountRecord { step: MountPhase::Staging, target: String::new(), ..mounted };
         shared.state.put(&left.left_key(), Some(&left)).await?;
         return Ok(shared.state.put::<MountRecord>(key, None).await?);
     }
     if mounted.is_attached {
-        mounted.step = Step::Released;
+        mounted.step = MountPhase::Released;
         shared.state.put(key, Some(&mounted)).await?;
         report(shared).await?;
     }

@@ -15,7 +15,7 @@ use proto::plugins::{Abilities, Identity, Publish, StorageNode, abilities};
 use tonic::Code;
 
 use super::describe::Source;
-use super::record::{MountRecord, Step};
+use super::record::{MountPhase, MountRecord};
 use super::{in_use, mount, release, unstage_left};
 use crate::plugins::registry;
 use crate::registration::{csi_node, discovery};
@@ -117,7 +117,7 @@ fn of_driver() -> Value {
     objects(json!({ "csi": { "driver": "d", "volumeHandle": "h" } }))
 }
 
-fn record(driver: &str, target: &str, step: Step) -> MountRecord {
+fn record(driver: &str, target: &str, step: MountPhase) -> MountRecord {
     let (driver, handle, target) = (driver.to_owned(), "h".to_owned(), target.to_owned());
     MountRecord { driver, handle, target, staging: String::new(), is_attached: false, repeats: false, step }
 }
@@ -185,7 +185,7 @@ async fn a_mounted_volume_is_published_again_only_if_its_driver_requires_that() 
         ..Source::persistent(&pod, &objects["volume"], &bench.shared.options)
     };
     for (repeats, expected) in [(false, ""), (true, "Publish")] {
-        let known = MountRecord { repeats, ..record("d", "/proc", Step::Ready) };
+        let known = MountRecord { repeats, ..record("d", "/proc", MountPhase::Ready) };
         bench.shared.state.put(&format!("u/{}", known.unique_name()), Some(&known)).await.expect("stored");
         mount::ensure(&bench.shared, &pod, &source).await.expect("published");
         assert_eq!(driver.take_calls(), expected);
@@ -247,7 +247,7 @@ async fn a_pod_ends_although_its_volume_cannot_be_unstaged_yet() {
         assert_eq!(driver.take_calls(), "Stage Publish Unpublish Unstage");
     }
     let records = || bench.shared.state.all::<MountRecord>("").expect("readable");
-    assert_eq!(Vec::from_iter(records().into_iter().map(|(_, left)| left.step)), [Step::Staging]);
+    assert_eq!(Vec::from_iter(records().into_iter().map(|(_, left)| left.step)), [MountPhase::Staging]);
     driver.ends_with("Unstage", Code::Ok);
     let shared = Arc::clone(&bench.shared);
     tokio::spawn(async move { unstage_left(&shared).await });
@@ -263,7 +263,7 @@ async fn a_volume_that_cannot_be_unpublished_keeps_no_other() {
     let driver = Driver::start(&bench, "d", &[], json!({})).await;
     driver.ends_with("Unpublish", Code::Internal);
     let target = bench.folder.path().join("a/mount").display().to_string();
-    for known in [record("d", &target, Step::Ready), record("e", "", Step::Attaching)] {
+    for known in [record("d", &target, MountPhase::Ready), record("e", "", MountPhase::Attaching)] {
         bench.shared.state.put(&format!("u/{}", known.unique_name()), Some(&known)).await.expect("stored");
     }
     assert!(release(&bench.shared, "u").await.is_err());
@@ -359,7 +359,8 @@ async fn an_attachment_beyond_a_changing_limit_ends_the_wait_of_the_pod() {
         let attachment = json!({ "metadata": metadata, "status": { "attachError": { "errorCode": code } } });
         bench.api.put(&format!("{STORAGE}/volumeattachments"), attachment);
         let settings = json!({ "nodeAllocatableUpdatePeriodSeconds": period });
-        let waited = mount::attachment(&bench.shared, &record("d", "", Step::Attaching), &settings).await;
+        let waited =
+            mount::attachment(&bench.shared, &record("d", "", MountPhase::Attaching), &settings).await;
         let failure =
             crate::volumes::MountFailure { name: "v".into(), error: waited.expect_err("no attachment") };
         assert_eq!(failure.is_attach_limit(), is_limit, "{failure}");

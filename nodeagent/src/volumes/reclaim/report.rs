@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use api_objects::copies::{FULL, MISSING_DISK, OVERSIZED, Place, SETTING, SPACE, STRAY, Space};
+use api_objects::copies::{FULL, MISSING_DISK, OVERSIZED, SETTING, SPACE, STRAY, Space, VolumeCopy};
 use api_objects::directories::ROOT;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
@@ -31,7 +31,7 @@ pub(super) struct Reporter {
     /// The space of each deleted copy, which does not change.
     deleted: BTreeMap<DeletedVolume, u64>,
     /// The copies that no volume named at the last check, and whether that was so at the check before.
-    strays: BTreeMap<Place, bool>,
+    strays: BTreeMap<VolumeCopy, bool>,
     checked: Option<Instant>,
     /// Whether the cluster has no sized volumes, and when that was read.
     advisory: Option<(bool, Instant)>,
@@ -126,7 +126,7 @@ impl Reporter {
                 let Ok(volume) = deleted::volume(shared, &place.volume).await else { continue };
                 let was_suspect = self.strays.remove(place).is_some()
                     || reported.split(',').any(|name| name == place.directory());
-                if volume.is_none_or(|volume| Place::of(&volume).is_some_and(|named| named != *place)) {
+                if volume.is_none_or(|volume| VolumeCopy::of(&volume).is_some_and(|named| named != *place)) {
                     self.strays.insert(place.clone(), was_suspect);
                 }
             }
@@ -147,7 +147,7 @@ fn differs(reported: Space, present: Space, of_images: u64) -> bool {
 }
 
 /// The used part of the size of a mounted image, and the size.
-fn use_of_image(copy: &Listed) -> Option<(&Place, u64, u64)> {
+fn use_of_image(copy: &Listed) -> Option<(&VolumeCopy, u64, u64)> {
     let (size, disk) = (copy.image?.size, file_system(&Path::new(ROOT).join(copy.place.files()))?);
     let used =
         (u128::from(size) * u128::from(disk.used)).checked_div(u128::from(disk.used + disk.available))?;
@@ -175,11 +175,11 @@ fn shortage(disk: FileSystem, was_short: bool) -> Option<&'static str> {
 
 /// The items of [`OVERSIZED`] for copies with their use and size. A volume is listed from 90 % of its size, and until it is
 /// below 85 %. Its number changes when it passes the size, doubles or halves.
-fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Place, u64, u64)>) -> BTreeSet<String> {
+fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a VolumeCopy, u64, u64)>) -> BTreeSet<String> {
     let pairs = reported.split(',').filter_map(|item| item.split_once('='));
     let reported: BTreeMap<&str, u64> =
         pairs.filter_map(|(name, bytes)| Some((name, bytes.parse().ok()?))).collect();
-    let item = |(place, used, size): (&Place, u64, u64)| {
+    let item = |(place, used, size): (&VolumeCopy, u64, u64)| {
         let before = reported.get(place.volume.as_str()).copied();
         let is_similar =
             |before: &u64| (*before > size) == (used > size) && (before / 2..before * 2).contains(&used);
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn the_report_of_a_full_volume_changes_rarely() {
-        let (place, mut reported) = (Place::parse("pvc-a").unwrap(), String::new());
+        let (place, mut reported) = (VolumeCopy::parse("pvc-a").unwrap(), String::new());
         for (used, expected) in [
             (900, ""),
             (910, "pvc-a=910"),

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::{self, Data, HOSTNAME, PROVISIONED_BY, ROOT, USED};
 use api_objects::kept::{FORMER, Lineage};
 use api_objects::provisioning;
@@ -60,7 +60,7 @@ impl Plan {
             match (&*key.resource, tree(states, states.then, key)) {
                 (CLAIMS, Some(claim)) => {
                     let Some(was) = volume_of(&claim, states) else { continue };
-                    let (place, before) = (Place::of(&was), self.warnings.len());
+                    let (place, before) = (VolumeCopy::of(&was), self.warnings.len());
                     self.add_volume_of((key, &claim), &was, states, past)?;
                     untouched += usize::from(place.is_some() && states.now.entry(key).is_some());
                     // The claim of an ephemeral volume lives no longer than its pod.
@@ -179,10 +179,11 @@ impl Plan {
 /// does not take data back, and the earlier version would name the copy from before a move.
 fn with_data_of(was: &Value, last: &Value) -> Value {
     let mut volume = was.clone();
-    let Some(place) = Place::of(last).filter(|_| directories::owner(last) == directories::owner(was)) else {
+    let Some(place) = VolumeCopy::of(last).filter(|_| directories::owner(last) == directories::owner(was))
+    else {
         return volume;
     };
-    if Place::of(was).as_ref() != Some(&place) {
+    if VolumeCopy::of(was).as_ref() != Some(&place) {
         place.assign(&mut volume, directories::hostname(last));
     }
     if last["spec"]["capacity"] != was["spec"]["capacity"] {
@@ -254,7 +255,7 @@ fn of_deleted(was: &Value, is_at_home: bool, states: States<'_>) -> (Option<Clai
         true => (None, Some(format!("was deleted, and {why}; {FROM_BACKUP}"))),
         false => (None, Some(format!("was deleted, {why}, and backups do not contain its data; {ANEW}"))),
     };
-    let Some(place) = Place::of(was) else {
+    let Some(place) = VolumeCopy::of(was) else {
         if is_deleted_with_claim(was) {
             return lost("its driver has removed it");
         }

@@ -50,7 +50,7 @@ pub enum Subject {
 
 /// The generations of everything that signs.
 #[derive(Clone, PartialEq, Eq)]
-pub struct State {
+pub struct SigningKeys {
     /// The CAs of the cluster and of the front proxy, and the keys that sign tokens.
     pub succession: Succession,
     /// The CAs for the connections between servers.
@@ -58,7 +58,7 @@ pub struct State {
 }
 
 /// Asks the server to store and to use a state.
-pub type Adoption = (State, oneshot::Sender<Result<(), Failure>>);
+pub type Adoption = (SigningKeys, oneshot::Sender<Result<(), Failure>>);
 
 /// The part of a running server in rotations.
 pub struct Signing {
@@ -119,7 +119,7 @@ impl Subject {
     }
 }
 
-impl State {
+impl SigningKeys {
     fn lineage(&self, subject: Subject) -> &Lineage {
         match subject {
             Subject::Authority => &self.succession.cluster,
@@ -166,7 +166,7 @@ impl Signing {
     }
 
     /// `used` is the state that this process has taken over.
-    async fn sync(&self, used: &mut Option<State>) -> Result<(), Failure> {
+    async fn sync(&self, used: &mut Option<SigningKeys>) -> Result<(), Failure> {
         let is_recorded = self.store.view().find("configmaps", NAMESPACE, NAME).is_some();
         if !is_recorded && !self.pki.join(Succession::FILE).exists() {
             return Ok(());
@@ -198,9 +198,9 @@ impl Signing {
     }
 
     /// The state in the files of this server. A damaged file is written again.
-    fn own(&self) -> Result<Option<State>, Failure> {
+    fn own(&self) -> Result<Option<SigningKeys>, Failure> {
         let peers = self.own_peers()?;
-        Ok(Succession::read(&self.pki).ok().flatten().map(|succession| State { succession, peers }))
+        Ok(Succession::read(&self.pki).ok().flatten().map(|succession| SigningKeys { succession, peers }))
     }
 
     fn own_peers(&self) -> Result<Lineage, Failure> {
@@ -208,12 +208,12 @@ impl Signing {
     }
 
     /// The later one of the recorded state and that of this server; `None` before the first rotation.
-    fn latest(&self, record: &Record) -> Result<Option<State>, Failure> {
+    fn latest(&self, record: &Record) -> Result<Option<SigningKeys>, Failure> {
         let both = [self.own()?, record.open(&self.keyring, &self.own_peers()?)];
         Ok(both.into_iter().flatten().max_by_key(|state| state.succession.serial))
     }
 
-    async fn adopt(&self, state: &State) -> Result<(), Failure> {
+    async fn adopt(&self, state: &SigningKeys) -> Result<(), Failure> {
         let before = self.own()?.map(|own| own.succession.cluster.signing.id);
         let (sender, answer) = oneshot::channel();
         self.adoptions.send((state.clone(), sender)).await.step("the server is stopping")?;
@@ -225,7 +225,7 @@ impl Signing {
         Ok(())
     }
 
-    async fn confirm(&self, record: &Record, state: &State) -> Result<(), Failure> {
+    async fn confirm(&self, record: &Record, state: &SigningKeys) -> Result<(), Failure> {
         let Some(own) = self.store.own_member() else { return Ok(()) };
         let before = record.confirmation(own.id);
         let confirmation = Confirmation::of(state, before.as_ref(), self.node.clone(), Timestamp::now());
@@ -235,7 +235,7 @@ impl Signing {
         record::confirm(&self.client, own.id, &confirmation).await
     }
 
-    async fn record_sightings(&self, record: &Record, state: &State) -> Result<(), Failure> {
+    async fn record_sightings(&self, record: &Record, state: &SigningKeys) -> Result<(), Failure> {
         for (subject, sightings) in self.awaited(state) {
             let taken = sightings.take();
             let recorded = record.note(&self.client, (subject, state.lineage(subject)), &taken).await;
@@ -245,7 +245,7 @@ impl Signing {
     }
 
     /// Waits until there are sightings to record.
-    async fn sighted(&self, state: Option<&State>) {
+    async fn sighted(&self, state: Option<&SigningKeys>) {
         let awaited = state.map(|state| self.awaited(state)).unwrap_or_default();
         while !awaited.is_empty() {
             tokio::time::sleep(SIGHTINGS_EVERY).await;
@@ -257,7 +257,7 @@ impl Signing {
     }
 
     /// The sightings of the rotations whose next step retires something.
-    fn awaited(&self, state: &State) -> Vec<(Subject, &Sightings)> {
+    fn awaited(&self, state: &SigningKeys) -> Vec<(Subject, &Sightings)> {
         let all = Subject::ALL.into_iter().zip([self.api.sightings(), self.signer.sightings()]);
         all.filter(|(subject, _)| state.lineage(*subject).phase() == Phase::Switched).collect()
     }

@@ -21,7 +21,7 @@ pub(super) enum Content {
     /// The file has appeared, changed or vanished since the reading before.
     Changing,
     Unreadable(String),
-    /// Its checksum.
+    /// The file was read, and has this checksum.
     Read(String),
 }
 

@@ -92,7 +92,7 @@ pub(super) struct FileCopy {
 /// A file as `kontiki status` shows it.
 #[derive(Debug, Serialize)]
 pub struct FileState {
-    /// Its name.
+    /// The name of the file in the folder of manifests.
     pub file: String,
     /// `applied`, `pending`, `failed` or `differs`.
     pub state: &'static str,

@@ -53,7 +53,7 @@ pub struct ListedMember {
     pub name: Option<String>,
     /// `HOST:PORT` at which the other servers reach it.
     pub address: String,
-    /// Its role.
+    /// Whether the member leads, votes or only receives the log.
     pub role: Role,
     /// Whether it is a witness. That is no value of `role`, so that earlier versions can read the list.
     #[serde(default, rename = "witness", skip_serializing_if = "std::ops::Not::not")]

@@ -1,6 +1,6 @@
 //! The volumes of a copy. It has only built-in ones, and none of them names a host or data of the original.
 
-use api_objects::copies::{LOCK, Place};
+use api_objects::copies::{LOCK, VolumeCopy};
 use api_objects::directories::{self, HOSTNAME, annotation};
 use api_objects::kept::FORMER;
 use api_objects::provisioning::{FILLED_BY, SELECTED_NODE};
@@ -42,7 +42,7 @@ impl Plan<'_> {
     }
 
     pub(super) fn volume(&mut self, key: &Key, volume: &mut Value) -> Fate {
-        let Some(place) = Place::of(volume) else {
+        let Some(place) = VolumeCopy::of(volume) else {
             self.change(key, "is left out: it is not a built-in volume");
             let is_deleted = str_at(volume, "spec.persistentVolumeReclaimPolicy") == "Delete";
             let end = if is_deleted { ", and deleted together with its claim" } else { "" };
@@ -70,7 +70,7 @@ impl Plan<'_> {
         if !name.is_empty() {
             let why = match self.original.object("persistentvolumes", "", name) {
                 None => "its volume does not exist",
-                Some(volume) if Place::of(&volume).is_none() => "its volume is not a built-in one",
+                Some(volume) if VolumeCopy::of(&volume).is_none() => "its volume is not a built-in one",
                 Some(volume) if directories::claim_uid(&volume) != str_at(claim, "metadata.uid") => {
                     "its volume belongs to another claim"
                 }

@@ -30,11 +30,11 @@ const BACKUP_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
 pub(super) struct Listing {
     backups: Backups,
     data: PathBuf,
-    state: Arc<(Mutex<State>, Condvar)>,
+    state: Arc<(Mutex<Listings>, Condvar)>,
 }
 
 #[derive(Default)]
-struct State {
+struct Listings {
     /// The last list, when it was begun, and the backup that was being continued then.
     last: Option<(Report, Instant, Option<String>)>,
     running: Option<Instant>,
@@ -61,7 +61,7 @@ impl Listing {
     pub(super) fn read(&self, max_age: Duration, wait_max: Duration) -> Listed {
         let (asked, step) = (Instant::now(), self.backups.last_step());
         let (name, mut state) = (step.backup.as_ref().map(|backup| backup.name.clone()), self.lock());
-        let is_fresh = |state: &State| {
+        let is_fresh = |state: &Listings| {
             state.last.as_ref().is_some_and(|(report, began, continued)| {
                 let max_age =
                     if report.directory.as_deref().is_some_and(is_url) { LISTED_AGE_MAX } else { max_age };
@@ -120,7 +120,7 @@ impl Listing {
         began
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, Listings> {
         self.state.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

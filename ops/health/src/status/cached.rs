@@ -17,9 +17,9 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Clones share the value.
 #[derive(Clone)]
-pub(super) struct Cached<T>(Arc<Mutex<State<T>>>);
+pub(super) struct Cached<T>(Arc<Mutex<Computations<T>>>);
 
-struct State<T> {
+struct Computations<T> {
     last: Option<Computed<T>>,
     /// When the last computation began. Its task holds the sender.
     running: Option<(Instant, watch::Receiver<()>)>,
@@ -34,7 +34,7 @@ pub(super) struct Computed<T> {
 
 impl<T> Default for Cached<T> {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(State { last: None, running: None })))
+        Self(Arc::new(Mutex::new(Computations { last: None, running: None })))
     }
 }
 
@@ -112,7 +112,7 @@ impl<T: Clone + Send + 'static> Cached<T> {
         running
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
+    fn lock(&self) -> MutexGuard<'_, Computations<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -57,9 +57,9 @@ pub struct Item {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Cause {
-    /// Its name.
+    /// The name of the finding that explains the other one, such as `NodeNotReady`.
     pub name: String,
-    /// Its subject.
+    /// The subject of that finding. Together with the name, it identifies the incident.
     pub subject: String,
     /// Whether the next step of the symptom replaces that of the cause.
     pub has_next_step: bool,

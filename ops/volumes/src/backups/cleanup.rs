@@ -22,7 +22,7 @@ use super::retention::{self, Candidate, Use};
 use super::tags::described;
 use super::{coverage, plan};
 use crate::context::{Context, Server};
-use crate::inventory::{State, VOLUMES, Volume};
+use crate::inventory::{StoredObjects, VOLUMES, Volume};
 
 const NOTE: &[u8] = b"The volume is deleted. Kontiki removes its scheduled backups after the kept time.\n";
 
@@ -174,7 +174,7 @@ impl Sweep<'_> {
     }
 
     /// What a repository is needed for, if this server cleans it up.
-    fn usage(&self, state: &State, name: &str) -> Option<Use> {
+    fn usage(&self, state: &StoredObjects, name: &str) -> Option<Use> {
         let volume = state.find(VOLUMES, "", name).map(|entry| Volume::of(state, entry));
         let last = volume.iter().flatten().find_map(|volume| volume.status().last);
         let writer = last.as_ref().map(|last| &*last.server);

@@ -15,7 +15,7 @@ use volume_data::jobs::Share;
 use super::password::Password;
 use super::repository::{Destination, Repository, is_shared};
 use super::verification::Checked;
-use crate::inventory::{State, VOLUMES, Volume};
+use crate::inventory::{StoredObjects, VOLUMES, Volume};
 
 /// One verification.
 pub struct Verifier<'a> {
@@ -24,7 +24,7 @@ pub struct Verifier<'a> {
     /// A backup in it.
     pub backup: &'a Backup,
     /// The last state of that backup.
-    pub state: &'a State,
+    pub state: &'a StoredObjects,
     /// Without it, only checksums are compared.
     pub password: Option<&'a Password>,
     /// Whether the password is known to be that of the backup's cluster.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::{self, annotation};
 use api_objects::tree::str_at;
 use api_objects::volume_backups::{INTERVAL, SETTING, interval, interval_of, is_ephemeral};
@@ -12,7 +12,7 @@ use command::failure::{Failure, Step as _};
 use json_tree::Value;
 use runtime::{Client, Resource, failure};
 
-use crate::inventory::{CLAIMS, PERSISTENT_VOLUMES, State, Volume};
+use crate::inventory::{CLAIMS, PERSISTENT_VOLUMES, StoredObjects, Volume};
 
 /// The failure of a volume whose claim has an invalid interval.
 pub(super) const INVALID_INTERVAL: &str = "the annotation kontiki.local/backup-interval of the claim is ignored: expected a time of at least 1m, such as 15m or 6h, or never";
@@ -51,7 +51,7 @@ impl Coverage {
         for volume in volumes {
             match claims.get(directories::claim_uid(&volume)) {
                 None => {}
-                Some(_) if Place::of(&volume).is_none() => coverage.foreign += 1,
+                Some(_) if VolumeCopy::of(&volume).is_none() => coverage.foreign += 1,
                 Some(_) if annotation(&volume, directories::USED).is_none() => {}
                 Some(claim) if interval_of(claim, setting).is_none() => {
                     coverage.excluded += usize::from(!is_ephemeral(claim))
@@ -64,12 +64,12 @@ impl Coverage {
 }
 
 /// The interval of claims that name none, as text.
-pub(super) fn setting(state: &State) -> String {
+pub(super) fn setting(state: &StoredObjects) -> String {
     setting_in(&state.object("configmaps", "kube-system", SETTINGS_NAME).unwrap_or_default()).to_owned()
 }
 
 /// The interval at which a schedule backs up a volume, if it does.
-pub(super) fn interval_for(state: &State, volume: &Volume, setting: &str) -> Option<Duration> {
+pub(super) fn interval_for(state: &StoredObjects, volume: &Volume, setting: &str) -> Option<Duration> {
     interval_of(&volume.bound_claim(state)?, setting).filter(|_| volume.is_used())
 }
 
@@ -94,7 +94,7 @@ mod tests {
         let volume = |uid: &str, annotations: Value| {
             let name = format!("pvc-{uid}");
             let mut volume = json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"claimRef": {"uid": uid}}});
-            Place::parse(&name).unwrap().assign(&mut volume, "host");
+            VolumeCopy::parse(&name).unwrap().assign(&mut volume, "host");
             volume
         };
         let used = || json!({PROVISIONED_BY: PROVISIONER, USED: "yes"});

@@ -4,7 +4,7 @@ use api_objects::volume_backups::Completed;
 use values::metrics::{Text, label};
 
 use super::{coverage, repository};
-use crate::inventory::{State, Volume};
+use crate::inventory::{StoredObjects, Volume};
 
 /// The name of a gauge after its prefix, its help, and its value for the last backup.
 type Gauge = (&'static str, &'static str, fn(&Completed) -> f64);
@@ -20,7 +20,7 @@ const OF_LAST: [Gauge; 2] = [
 ];
 
 /// Adds the volumes that the schedule backs up to a page.
-pub fn write_metrics(state: &State, out: &mut Text) {
+pub fn write_metrics(state: &StoredObjects, out: &mut Text) {
     if repository::destination(state).is_none() {
         return;
     }

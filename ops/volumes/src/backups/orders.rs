@@ -23,7 +23,7 @@ use super::repository::{self, Destination, Repository};
 use super::tags::tags;
 use super::{cache, coverage, plan, status};
 use crate::context::Context;
-use crate::inventory::{self, Node, State, Volume};
+use crate::inventory::{self, Node, StoredObjects, Volume};
 use crate::nodes;
 
 /// Receives the progress of a backup or a restore.
@@ -69,7 +69,7 @@ pub fn back_up<'a>(
 }
 
 /// The group, followed by the other included volumes of its pods.
-fn with_partners(state: &State, group: &[Volume]) -> Vec<Volume> {
+fn with_partners(state: &StoredObjects, group: &[Volume]) -> Vec<Volume> {
     let (mut whole, mut setting) = (group.to_vec(), coverage::setting(state));
     let Some(first) = group.first() else { return whole };
     // `backup create --volumes` includes the volumes that the setting leaves out.
@@ -189,7 +189,7 @@ async fn password_for_reading(context: &Context) -> Result<Password, Failure> {
 }
 
 /// The name of the node that can back up these volumes now.
-fn node_of(state: &State, first: &Volume, group: &[Volume]) -> Result<String, Failure> {
+fn node_of(state: &StoredObjects, first: &Volume, group: &[Volume]) -> Result<String, Failure> {
     for volume in group {
         let is_same =
             |now: Volume| !now.is_locked() && now.place == volume.place && now.hostname == first.hostname;

@@ -10,7 +10,7 @@ use kontiki_backup::images::{self, hexadecimal};
 use runtime::{Client, Resource, failure};
 use volume_data::orders::RepositoryKey;
 
-use crate::inventory::{PERSISTENT_VOLUMES, State};
+use crate::inventory::{PERSISTENT_VOLUMES, StoredObjects};
 
 const SECRETS: Resource = Resource::namespaced("", "v1", "secrets", "Secret");
 const NAMESPACE: &str = "kube-system";
@@ -26,7 +26,7 @@ impl Password {
     }
 
     /// The password in a state whose keys decrypt its Secret.
-    pub fn in_state(state: &State) -> Option<Self> {
+    pub fn in_state(state: &StoredObjects) -> Option<Self> {
         Self::of(&state.object("secrets", NAMESPACE, SECRET)?)
     }
 

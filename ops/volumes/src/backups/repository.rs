@@ -21,7 +21,7 @@ use volume_data::server;
 use volume_data::storage::{self, Storage};
 
 use super::password::Password;
-use crate::inventory::State;
+use crate::inventory::StoredObjects;
 
 /// The folder of the repositories in a destination.
 const FOLDER: &str = "volumes";
@@ -54,7 +54,7 @@ struct Files {
 }
 
 /// The directory or URL of the schedule.
-pub fn destination(state: &State) -> Option<PathBuf> {
+pub fn destination(state: &StoredObjects) -> Option<PathBuf> {
     Some(Schedule::of(state).ok()??.directory)
 }
 

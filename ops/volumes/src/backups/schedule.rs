@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::ids::VolumeName;
 use api_objects::volume_backups::Status;
 use apiserver::SETTINGS_NAME;
@@ -25,7 +25,7 @@ use super::plan::{self, Past};
 use super::queue::{Due, Queue};
 use super::{coverage, orders, progress, repository, status};
 use crate::context::Context;
-use crate::inventory::{self, CLAIMS, Node, State, VOLUMES, Volume};
+use crate::inventory::{self, CLAIMS, Node, StoredObjects, VOLUMES, Volume};
 
 /// A due volume is looked at again after this time if another server is in charge, which may die.
 const RECHECK: Duration = Duration::from_secs(15);
@@ -57,7 +57,7 @@ struct Tracked {
     /// The number of failures since, and the time of the last one.
     failed: Option<(u32, Instant)>,
     /// The copy that these are about.
-    place: Option<Place>,
+    place: Option<VolumeCopy>,
     /// The time of the last backup of an earlier copy.
     outdated: Option<Timestamp>,
 }
@@ -200,7 +200,7 @@ impl Scheduler<'_> {
     }
 
     /// Sets the timer of a volume to its next need, and at least to a time. Cancels a backup whose data is being replaced.
-    fn set_timer(&mut self, state: &State, name: &VolumeName, at_least: Duration) {
+    fn set_timer(&mut self, state: &StoredObjects, name: &VolumeName, at_least: Duration) {
         let volume = Volume::read(state, name);
         if let Some(volume) = &volume {
             self.volumes.entry(name.clone()).or_default().note_copy(volume);
@@ -239,7 +239,7 @@ impl Scheduler<'_> {
             .find_map(|one| Some((one, one.group.iter().find(|volume| volume.name == *name)?)))
     }
 
-    fn need(&self, state: &State, volume: &Volume) -> Option<Need> {
+    fn need(&self, state: &StoredObjects, volume: &Volume) -> Option<Need> {
         if volume.is_locked() {
             return None;
         }
@@ -272,7 +272,7 @@ impl Scheduler<'_> {
     }
 
     /// What this server has to do for a volume now, and the volumes that it concerns.
-    fn next_work(&self, state: &State, volume: &Volume) -> Option<(Need, Vec<Volume>)> {
+    fn next_work(&self, state: &StoredObjects, volume: &Volume) -> Option<(Need, Vec<Volume>)> {
         let need = self.need(state, volume).filter(|_| self.context.is_enabled())?;
         let includes = |other: &Volume| coverage::interval_for(state, other, &self.setting).is_some();
         let group = match need {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use command::failure::{Code, Failure};
 use restore_plan::VolumeStates;
 use tokio::sync::Notify;
@@ -259,7 +259,7 @@ async fn offer(environment: Arc<dyn Environment>, operation: Operation) -> Resul
     let mut best = all.into_iter().max_by_key(offers::rank).unwrap_or_default();
     for (claim, volume, Location { node, copy, .. }) in in_use {
         // Without an answer, as from an agent of an earlier version, the data counts as changed. The restore then keeps it.
-        let asking = transfer::execute(&*environment, &node, Order::LastChange(Place { volume, copy }));
+        let asking = transfer::execute(&*environment, &node, Order::LastChange(VolumeCopy { volume, copy }));
         let Ok(Ok(Outcome { last_change: Some(changed), .. })) = timeout(WALK_MAX, asking).await else {
             break;
         };
@@ -294,11 +294,17 @@ async fn listed(
     Ok(all)
 }
 
-async fn clean_up(environment: Arc<dyn Environment>, id: String, step: cleanup::Step) -> Result<(), Failure> {
+async fn clean_up(
+    environment: Arc<dyn Environment>,
+    id: String,
+    step: cleanup::CleanupAction,
+) -> Result<(), Failure> {
     let result = match step {
-        cleanup::Step::Commit(writes) => environment.commit(writes, None).await.map(drop),
-        cleanup::Step::DeletePods(deletions) => executor::delete_pods(&*environment, deletions).await,
-        cleanup::Step::CreatePod(pod) => environment.create_pod(pod).await,
+        cleanup::CleanupAction::Commit(writes) => environment.commit(writes, None).await.map(drop),
+        cleanup::CleanupAction::DeletePods(deletions) => {
+            executor::delete_pods(&*environment, deletions).await
+        }
+        cleanup::CleanupAction::CreatePod(pod) => environment.create_pod(pod).await,
     };
     // The text of a refusal may change each time, and one is enough.
     if let Some(refusal) = result.as_ref().err().filter(|failure| failure.code() == Code::Permission as u8) {

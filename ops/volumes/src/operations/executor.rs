@@ -12,7 +12,7 @@ use volume_data::orders::Order;
 
 use super::environment::Environment;
 use super::objects::{CONFIG_MAPS, Write};
-use super::plan::attempt::{self, Abort, Inputs, Orders, Stage, Step, Users};
+use super::plan::attempt::{self, Abort, AttemptAction, Inputs, Orders, Stage, Users};
 use super::plan::pods::Deletion;
 use super::record::{CANCEL, Operation, Phase, Record};
 use super::transfer::{self, Transfer};
@@ -94,24 +94,28 @@ impl Attempt<'_> {
         while self.written.elapsed() < LEASE {
             changes.mark_unchanged();
             let Some(step) = self.next() else { return false };
-            let is_last = matches!(step, Step::Switch(_) | Step::End(_));
-            self.may_have_switched |= matches!(step, Step::Switch(_));
+            let is_last = matches!(step, AttemptAction::Switch(_) | AttemptAction::End(_));
+            self.may_have_switched |= matches!(step, AttemptAction::Switch(_));
             let is_applied = match step {
-                Step::Commit(writes) | Step::Switch(writes) | Step::End(writes) => self.commit(writes).await,
-                Step::DeletePods(deletions) => match delete_pods(self.environment, deletions).await {
-                    Err(failure) if failure.code() == Code::Permission as u8 => {
-                        return self.fail(failure).await;
+                AttemptAction::Commit(writes)
+                | AttemptAction::Switch(writes)
+                | AttemptAction::End(writes) => self.commit(writes).await,
+                AttemptAction::DeletePods(deletions) => {
+                    match delete_pods(self.environment, deletions).await {
+                        Err(failure) if failure.code() == Code::Permission as u8 => {
+                            return self.fail(failure).await;
+                        }
+                        _ => false,
                     }
-                    _ => false,
-                },
-                Step::Proceed => self.orders.send_if_modified(|orders| {
+                }
+                AttemptAction::Proceed => self.orders.send_if_modified(|orders| {
                     let is_waiting = matches!(orders.stage, Stage::Filled);
                     if is_waiting {
                         orders.stage = Stage::Draining;
                     }
                     is_waiting
                 }),
-                Step::Wait => false,
+                AttemptAction::Wait => false,
             };
             if is_applied && is_last {
                 return true;
@@ -125,13 +129,13 @@ impl Attempt<'_> {
     }
 
     /// `None` if the attempt has ended.
-    fn next(&mut self) -> Option<Step> {
+    fn next(&mut self) -> Option<AttemptAction> {
         let objects = self.environment.objects();
         let Some(operation) = Operation::read(&*objects, &self.operation.id) else {
             // A deletion cancels. The record comes back, because only it leads to the cleanup.
             let mut object = self.operation.record.config_map(&self.operation.id);
             object["data"][CANCEL] = "true".into();
-            return Some(Step::Commit(vec![Write::put(CONFIG_MAPS, object)]));
+            return Some(AttemptAction::Commit(vec![Write::put(CONFIG_MAPS, object)]));
         };
         let (own, read) = (&self.operation.record, &operation.record);
         if !read.phase.is_running() || read.attempt != own.attempt || read.claims != own.claims {
@@ -144,7 +148,7 @@ impl Attempt<'_> {
             && self.followed.elapsed() > COMMAND_SILENCE_MAX
             && !operation.is_cancelled()
         {
-            return Some(Step::Commit(vec![operation.cancel()]));
+            return Some(AttemptAction::Commit(vec![operation.cancel()]));
         }
         if read.phase == Phase::Stopping && self.locked.is_none() {
             self.locked = Some((Users::of(&*objects, read), Instant::now()));

@@ -27,7 +27,7 @@ use super::plan::pods::Deletion;
 use super::record::NAMESPACE;
 use crate::backups::{self, OnProgress, Source};
 use crate::context::{Context, Filters, Server};
-use crate::inventory::{State, Volume};
+use crate::inventory::{StoredObjects, Volume};
 use crate::nodes::{self, Receiver, Sender};
 
 const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
@@ -227,7 +227,7 @@ async fn request<T>(
     }
 }
 
-impl Objects for State {
+impl Objects for StoredObjects {
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         versioned(self, self.find(resource, namespace, name)?)
     }
@@ -245,7 +245,7 @@ pub(super) fn may_contain(entry: &Entry, text: &str) -> bool {
         || std::str::from_utf8(&entry.object.bytes.read()).is_ok_and(|json| json.contains(text))
 }
 
-fn versioned(state: &State, entry: &Entry) -> Option<Value> {
+fn versioned(state: &StoredObjects, entry: &Entry) -> Option<Value> {
     let mut object = state.decode(entry)?;
     set(&mut object, "metadata.resourceVersion", entry.revision.to_string());
     Some(object)

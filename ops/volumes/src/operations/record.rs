@@ -6,7 +6,7 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-use api_objects::copies::{OPERATION, Place};
+use api_objects::copies::{OPERATION, VolumeCopy};
 pub use api_objects::volume_operations::LABEL;
 use command::failure::Failure;
 use jiff::Timestamp;
@@ -120,7 +120,7 @@ pub struct Leftover {
     /// The name of its node.
     pub node: String,
     /// The copy.
-    pub place: Place,
+    pub place: VolumeCopy,
     /// What becomes of it.
     pub order: Disposal,
 }

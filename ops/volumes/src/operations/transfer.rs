@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::ids::SnapshotId;
 use command::failure::{Code, Failure};
 use futures::future::{try_join, try_join_all};
@@ -134,7 +134,8 @@ impl<'a> Transfer<'a> {
     }
 
     async fn pipe(&self, index: usize, claim: &Claim, stillness: Stillness) -> Result<Outcome, Failure> {
-        let of_source = |copy: &Location| Place { volume: claim.source.clone(), copy: copy.copy.clone() };
+        let of_source =
+            |copy: &Location| VolumeCopy { volume: claim.source.clone(), copy: copy.copy.clone() };
         let (from, order) = match &claim.origin {
             Origin::Clone { original } => (original, Order::Send { place: of_source(original), stillness }),
             Origin::Kept { kept, changed, .. } => {

@@ -18,11 +18,11 @@ use tokio_util::sync::CancellationToken;
 use super::environment::Environment as _;
 use super::live::{Live, may_contain};
 use super::objects::{self, CLAIMS, NODES, Objects, VOLUMES, Write};
-use super::plan::automatic::{self, Step};
+use super::plan::automatic::{self, ClaimAction};
 use super::plan::cleanup;
 use super::plan::nodes::{OUT_OF_SERVICE, is_out_of_service};
 use super::record::Operation;
-use crate::inventory::State;
+use crate::inventory::StoredObjects;
 
 /// The time between two looks at a watched object, and at a node, whose volumes must be searched.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -102,7 +102,7 @@ impl Triggers<'_> {
         }
     }
 
-    fn note(&mut self, state: &State, entry: &Entry) {
+    fn note(&mut self, state: &StoredObjects, entry: &Entry) {
         let key = &entry.object.key;
         let is_of_interest = FILTERS.iter().any(|(resource, text, test)| {
             **resource == *key.resource
@@ -157,14 +157,14 @@ impl Triggers<'_> {
         let mut transactions = Vec::new();
         for (namespace, claim, step) in steps {
             let (severity, reason, message) = match step {
-                Step::Request(write) => {
+                ClaimAction::Request(write) => {
                     let message = format!("requested the ConfigMap kube-system/{}", write.key.name);
                     transactions.push(vec![write]);
                     (Severity::Normal, reasons[0], message)
                 }
-                Step::Note(message) => (Severity::Normal, reasons[0], message),
-                Step::Warn(message) => (Severity::Warning, reasons[1], message),
-                Step::Nothing => continue,
+                ClaimAction::Note(message) => (Severity::Normal, reasons[0], message),
+                ClaimAction::Warn(message) => (Severity::Warning, reasons[1], message),
+                ClaimAction::Nothing => continue,
             };
             if let Some(claim) = regarding(&*objects, namespace, claim)
                 && watched.said.insert(claim.uid.clone(), message.clone()).as_ref() != Some(&message)

@@ -159,7 +159,7 @@ fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
 #[test]
 fn a_copy_comes_back_like_a_directory_and_names_its_backup() {
     let (key, mut copy) = volume(PROVISIONER, "Delete", "a");
-    Place::parse("pvc-a_first").expect("a place").assign(&mut copy, "n");
+    VolumeCopy::parse("pvc-a_first").expect("a place").assign(&mut copy, "n");
     check(&(key.clone(), copy.clone()), &[node("pvc-a")], true, "");
     check(&(key.clone(), copy.clone()), &[node("")], true, "To continue with an empty volume");
     let last = json!({
@@ -210,7 +210,7 @@ fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
     let then = [namespace("1"), small, of("a", "1Gi")];
     for (owner, expected) in [("a", "pvc-a_moved m 2Gi 2Gi"), ("stranger", "pvc-a n 1Gi 1Gi")] {
         let mut last = of(owner, "2Gi");
-        Place::parse("pvc-a_moved").expect("a place").assign(&mut last.1, "m");
+        VolumeCopy::parse("pvc-a_moved").expect("a place").assign(&mut last.1, "m");
         let plan = plan_after(&shop(false), [&then, &[last], &[]]).expect("a plan");
         let [claim, volume]: [Value; 2] = [CLAIMS, VOLUMES].map(|resource| {
             match plan.transaction.operations.iter().find(|one| *one.key().resource == *resource) {
@@ -219,7 +219,7 @@ fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
             }
         });
         let found = [
-            &*Place::of(&volume).expect("a place").directory(),
+            &*VolumeCopy::of(&volume).expect("a place").directory(),
             directories::hostname(&volume),
             text(&volume["spec"]["capacity"]["storage"]),
             text(&claim["spec"]["resources"]["requests"]["storage"]),
@@ -268,7 +268,7 @@ fn sources(volumes: &str, changes: &str) -> String {
     let mut now = then.clone();
     let mut listed = Vec::new();
     for ((name, word), changed) in ["a", "b"].into_iter().zip(volumes.split(' ')).zip(changes.split(' ')) {
-        let place = |copy: &str| Place::parse(&format!("pvc-{name}_{copy}")).expect("a place");
+        let place = |copy: &str| VolumeCopy::parse(&format!("pvc-{name}_{copy}")).expect("a place");
         let own = (Key::new(CLAIMS, "shop", name), claim(name, &place("first").volume).1);
         let mut stored =
             (Key::new(VOLUMES, "", place("first").volume.as_str()), volume(PROVISIONER, "Delete", name).1);

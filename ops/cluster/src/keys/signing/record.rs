@@ -26,7 +26,7 @@ use runtime::{Client, PatchKind, Resource, failure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{State, Subject};
+use super::{SigningKeys, Subject};
 
 pub(super) const NAMESPACE: &str = "kube-system";
 pub(super) const NAME: &str = "kontiki-signing-keys";
@@ -69,7 +69,12 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    pub(super) fn of(state: &State, before: Option<&Self>, node: Option<String>, now: Timestamp) -> Self {
+    pub(super) fn of(
+        state: &SigningKeys,
+        before: Option<&Self>,
+        node: Option<String>,
+        now: Timestamp,
+    ) -> Self {
         let steps = state.succession.tokens_serial..=state.succession.serial;
         let unchanged = before.filter(|before| steps.contains(&before.serial));
         let tokens_since = unchanged.map_or(now, |before| before.tokens_since);
@@ -81,7 +86,7 @@ impl Confirmation {
         Self { serial, peers: ids(peers), node: None, tokens_since: Timestamp::UNIX_EPOCH }
     }
 
-    pub(super) fn is_for(&self, state: &State) -> bool {
+    pub(super) fn is_for(&self, state: &SigningKeys) -> bool {
         self.serial == state.succession.serial && self.peers == peers(state)
     }
 }
@@ -105,11 +110,11 @@ impl Record {
     }
 
     /// The state, if it can be decrypted. `own_peers` opens the part of the peers, or else takes its place.
-    pub(super) fn open(&self, keyring: &Keyring, own_peers: &Lineage) -> Option<State> {
+    pub(super) fn open(&self, keyring: &Keyring, own_peers: &Lineage) -> Option<SigningKeys> {
         let Sealed { succession, peers } = opened(keyring, self.data.get(STATE)?)?;
         let open_with = |known: &Generation| peers.iter().find_map(|text| opened(&carrier(known), text));
         let peers = own_peers.trusted().find_map(open_with).unwrap_or_else(|| own_peers.clone());
-        Some(State { succession, peers })
+        Some(SigningKeys { succession, peers })
     }
 
     /// Fails if there is a state, which the caller could not open.
@@ -130,7 +135,7 @@ impl Record {
     pub(super) async fn write(
         &self,
         client: &Client,
-        state: &State,
+        state: &SigningKeys,
         keyring: &Keyring,
     ) -> Result<bool, Failure> {
         let metadata = json!({"name": NAME, "resourceVersion": self.version});
@@ -148,7 +153,7 @@ impl Record {
         }
     }
 
-    fn with(&self, state: &State, keyring: &Keyring) -> Self {
+    fn with(&self, state: &SigningKeys, keyring: &Keyring) -> Self {
         let mut data = self.data.clone();
         for subject in
             Subject::ALL.into_iter().filter(|subject| state.lineage(*subject).phase() != Phase::Switched)
@@ -257,7 +262,7 @@ fn prefix(subject: Subject) -> &'static str {
     }
 }
 
-fn peers(state: &State) -> Vec<String> {
+fn peers(state: &SigningKeys) -> Vec<String> {
     ids(&state.peers)
 }
 
@@ -299,11 +304,11 @@ mod tests {
         let (keyring, before, cluster) = (Keyring::generate(&mut SystemRandom), first("peers"), first("old"));
         let (front_proxy, tokens) = (cluster.clone(), cluster.clone());
         let succession = Succession { serial: 2, tokens_serial: 0, cluster, front_proxy, tokens };
-        let state = State { succession, peers: switched(before.clone()) };
+        let state = SigningKeys { succession, peers: switched(before.clone()) };
         let record = Record::default().with(&state, &keyring);
         assert!(record.open(&keyring, &before) == Some(state.clone()), "a server that has missed both steps");
         let restored = first("peers");
-        assert!(record.open(&keyring, &restored) == Some(State { peers: restored.clone(), ..state }));
+        assert!(record.open(&keyring, &restored) == Some(SigningKeys { peers: restored.clone(), ..state }));
         assert!(record.open(&Keyring::generate(&mut SystemRandom), &before).is_none());
     }
 

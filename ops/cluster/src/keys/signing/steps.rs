@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::dependents::{self, Dependent, Facts};
 use super::publish::FRONT_PROXY;
 use super::record::{NAMESPACE, Record, unavailable};
-use super::{SIGHTINGS_EVERY, Signing, State, Subject};
+use super::{SIGHTINGS_EVERY, Signing, SigningKeys, Subject};
 
 /// How long a running server may take to confirm a step.
 const CONFIRMED_MAX: Duration = Duration::from_secs(10);
@@ -87,7 +87,7 @@ impl Signing {
         if state.lineage(subject).phase() == Phase::Single {
             let creating = tokio::task::spawn_blocking(move || state.successors(subject, Timestamp::now()));
             let successors = creating.await.step("cannot create a key")??;
-            let introduce = |state: &mut State| {
+            let introduce = |state: &mut SigningKeys| {
                 let mut successors = successors.iter().cloned();
                 state.change(subject, |lineage| {
                     successors.next().into_iter().for_each(|next| lineage.introduce(next))
@@ -144,7 +144,7 @@ impl Signing {
         subject: Subject,
         from: Phase,
         needs_all: bool,
-        change: impl Fn(&mut State),
+        change: impl Fn(&mut SigningKeys),
     ) -> Result<(), Failure> {
         let deadline = Instant::now() + CONFIRMED_MAX;
         loop {
@@ -175,7 +175,7 @@ impl Signing {
         }
     }
 
-    async fn current(&self) -> Result<(Record, State), Failure> {
+    async fn current(&self) -> Result<(Record, SigningKeys), Failure> {
         let record = Record::read(&self.client).await?;
         if let Some(state) = self.latest(&record)? {
             return Ok((record, state));
@@ -193,12 +193,12 @@ impl Signing {
                 .fix(format!("restore it: kontiki undelete secret {FRONT_PROXY} -n {NAMESPACE}"))
         })?;
         let succession = Succession::first(&self.pki, &front_proxy).step("cannot read the present keys")?;
-        Ok((record, State { succession, peers: self.own_peers()? }))
+        Ok((record, SigningKeys { succession, peers: self.own_peers()? }))
     }
 
     /// The servers that have not confirmed a state. One of a version without rotations never does. A witness counts only for the
     /// authorities.
-    fn lagging(&self, subject: Subject, record: &Record, state: &State) -> Vec<Dependent> {
+    fn lagging(&self, subject: Subject, record: &Record, state: &SigningKeys) -> Vec<Dependent> {
         let is_lagging = |member: &MemberInfo| {
             state.succession.serial > 0
                 && (subject == Subject::Authority || !member.is_witness)
@@ -224,7 +224,7 @@ impl Signing {
         &self,
         subject: Subject,
         record: &Record,
-        state: &State,
+        state: &SigningKeys,
     ) -> Result<Vec<Dependent>, Failure> {
         let (lineage, now) = (state.lineage(subject), Timestamp::now());
         if lineage.phase() != Phase::Switched {
@@ -247,7 +247,7 @@ impl Signing {
     }
 }
 
-impl State {
+impl SigningKeys {
     /// Takes a step in each lineage of a subject.
     fn change(&mut self, subject: Subject, change: impl FnMut(&mut Lineage)) {
         let Succession { serial, tokens_serial, cluster, front_proxy, tokens } = &mut self.succession;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use api_objects::copies::{self, FULL, LOCK, MISSING_DISK, OVERSIZED, Place, STRAY};
+use api_objects::copies::{self, FULL, LOCK, MISSING_DISK, OVERSIZED, STRAY, VolumeCopy};
 use api_objects::directories::{self, HOSTNAME, USED, annotation};
 use api_objects::node_affinity::{NodeIdentity, NodeSelector};
 use api_objects::tree::{at, str_at};
@@ -81,7 +81,7 @@ impl<'a> Volumes<'a> {
         nodes.sort_by_key(|node| (hostname(node) == node.metadata.name, is_ready(node)));
         let hosts: Hosts<'_> = nodes.into_iter().map(|node| (hostname(node), node)).collect();
         let (own, foreign): (Vec<&Value>, Vec<&Value>) =
-            self.bound.iter().partition(|volume| Place::of(volume).is_some());
+            self.bound.iter().partition(|volume| VolumeCopy::of(volume).is_some());
         let (served, lost): (Vec<&Value>, Vec<&Value>) = own
             .iter()
             .partition(|volume| hosts.get(directories::hostname(volume)).is_some_and(|node| is_ready(node)));

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use api_objects::copies::{LOCK, Place};
+use api_objects::copies::{LOCK, VolumeCopy};
 use api_objects::directories::{annotation, hostname};
 use api_objects::tree::{set, str_at};
 use json_tree::Value;
@@ -51,7 +51,7 @@ pub(super) enum Bug {
 }
 
 /// A node and a copy.
-pub(super) type Held = (String, Place);
+pub(super) type Held = (String, VolumeCopy);
 
 pub(super) struct Shared {
     world: Mutex<World>,
@@ -118,7 +118,7 @@ impl Shared {
 impl World {
     fn new(seed: u64, kind: Kind, bug: Option<Bug>) -> Self {
         let first =
-            NAMES.map(|name| ("m".to_owned(), Place::parse(&format!("{name}_first")).expect("a place")));
+            NAMES.map(|name| ("m".to_owned(), VolumeCopy::parse(&format!("{name}_first")).expect("a place")));
         let mut world = Self {
             random: seed,
             kind,
@@ -286,7 +286,7 @@ impl World {
     fn volume(&self, name: &str) -> (Held, bool) {
         let volume = &self.objects.0[&Key::new(VOLUMES, "", name)];
         (
-            (hostname(volume).to_owned(), Place::of(volume).expect("a copy")),
+            (hostname(volume).to_owned(), VolumeCopy::of(volume).expect("a copy")),
             annotation(volume, LOCK).is_some(),
         )
     }

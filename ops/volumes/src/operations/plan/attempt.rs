@@ -41,7 +41,7 @@ pub(crate) struct Orders {
 pub(crate) enum Stage {
     #[default]
     Filling,
-    /// All that can be copied while the pods run is copied. The orders wait for [`Step::Proceed`].
+    /// All that can be copied while the pods run is copied. The orders wait for [`AttemptAction::Proceed`].
     Filled,
     /// The nodes wait until no pod has the old copies.
     Draining,
@@ -68,7 +68,7 @@ pub(crate) struct Users {
 }
 
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum AttemptAction {
     Commit(Vec<Write>),
     /// A transaction after which the volumes name the new copies.
     Switch(Vec<Write>),
@@ -108,18 +108,22 @@ impl Users {
 }
 
 /// The next step of the server that executes the attempt of this record.
-pub(crate) fn next(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) -> Step {
+pub(crate) fn next(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) -> AttemptAction {
     advance(objects, operation, inputs)
-        .unwrap_or_else(|abort| Step::End(roll_back(objects, operation, abort, inputs.now)))
+        .unwrap_or_else(|abort| AttemptAction::End(roll_back(objects, operation, abort, inputs.now)))
 }
 
-fn advance(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) -> Result<Step, Abort> {
+fn advance(
+    objects: &dyn Objects,
+    operation: &Operation,
+    inputs: &Inputs<'_>,
+) -> Result<AttemptAction, Abort> {
     let record = &operation.record;
     check_orders(operation, inputs)?;
     if record.kind() == Kind::Backup {
         return Ok(match &inputs.orders.stage {
             Stage::Complete(outcome) => {
-                Step::End(vec![operation.write(backed_up(record, outcome, inputs.now), inputs.now)])
+                AttemptAction::End(vec![operation.write(backed_up(record, outcome, inputs.now), inputs.now)])
             }
             _ => beat(operation, inputs),
         });
@@ -131,7 +135,7 @@ fn advance(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) ->
         .collect::<Result<Vec<_>, _>>()?;
     let Some((users, since_lock)) = inputs.locked else {
         return match inputs.orders.stage {
-            Stage::Filled => lock(objects, operation, current, inputs).map(Step::Commit),
+            Stage::Filled => lock(objects, operation, current, inputs).map(AttemptAction::Commit),
             _ => Ok(beat(operation, inputs)),
         };
     };
@@ -142,15 +146,17 @@ fn advance(objects: &dyn Objects, operation: &Operation, inputs: &Inputs<'_>) ->
             && (users.uids.contains(objects::uid(pod)) || pods::is_misplaced(pod, record))
     });
     match (pods::stop(&bound, record).map_err(Abort::Fail)?, &inputs.orders.stage) {
-        (_, Stage::Filled) => Ok(Step::Proceed),
+        (_, Stage::Filled) => Ok(AttemptAction::Proceed),
         (_, Stage::Draining) if since_lock > users.grace.saturating_add(RELEASE_WAIT) => Err(Abort::Fail(
             Failure::new(Code::TimedOut, "the pods have not released the volumes")
                 .fix("see `kubectl describe pod`"),
         )),
-        (Stop::Save(saved), _) => Ok(Step::Commit(vec![operation.write(*saved, inputs.now)])),
-        (Stop::Delete(deletions), _) if inputs.since_write < BEAT_EVERY => Ok(Step::DeletePods(deletions)),
+        (Stop::Save(saved), _) => Ok(AttemptAction::Commit(vec![operation.write(*saved, inputs.now)])),
+        (Stop::Delete(deletions), _) if inputs.since_write < BEAT_EVERY => {
+            Ok(AttemptAction::DeletePods(deletions))
+        }
         (Stop::Nothing, Stage::Complete(outcome)) => {
-            switch(objects, operation, current, (outcome, inputs)).map(Step::Switch)
+            switch(objects, operation, current, (outcome, inputs)).map(AttemptAction::Switch)
         }
         _ => Ok(beat(operation, inputs)),
     }
@@ -225,13 +231,13 @@ fn current<'a>(objects: &dyn Objects, operation: &Operation, claim: &'a Claim) -
     }
 }
 
-fn beat(operation: &Operation, inputs: &Inputs<'_>) -> Step {
+fn beat(operation: &Operation, inputs: &Inputs<'_>) -> AttemptAction {
     let record = with_progress(&operation.record, inputs);
     let wait = if record.progress == operation.record.progress { BEAT_EVERY } else { PROGRESS_EVERY };
     if inputs.since_write < wait {
-        Step::Wait
+        AttemptAction::Wait
     } else {
-        Step::Commit(vec![operation.write(record, inputs.now)])
+        AttemptAction::Commit(vec![operation.write(record, inputs.now)])
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::{PROVISIONER, annotation};
 use api_objects::provisioning::{self, SELECTED_NODE};
 use api_objects::tree::str_at;
@@ -22,7 +22,7 @@ const CLONE_RECORDS_MAX: usize = 20;
 
 /// What follows for a claim.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum ClaimAction {
     Request(Write),
     /// Tell the owner of the claim.
     Note(String),
@@ -43,7 +43,7 @@ pub(crate) fn clone(
     claim: &Value,
     operations: &[Operation],
     is_enabled: bool,
-) -> Step {
+) -> ClaimAction {
     let (namespace, id) = (objects::namespace(claim), format!("clone-{}", objects::uid(claim)));
     // The volume controller reports these.
     let is_accepted =
@@ -53,16 +53,19 @@ pub(crate) fn clone(
         || !volumes::class(objects, claim).is_some_and(is_accepted)
         || !provisioning::clone_source(claim).is_some_and(has_source)
     {
-        return Step::Nothing;
+        return ClaimAction::Nothing;
     }
     if let Some(own) = operations.iter().find(|one| one.id == id) {
         return report(own);
     }
     if let Err(Halt::Refuse(failure)) = admission::original(objects, claim) {
-        return Step::Warn(format!("{}; create it again with the size of its source", failure.summary()));
+        return ClaimAction::Warn(format!(
+            "{}; create it again with the size of its source",
+            failure.summary()
+        ));
     }
     if !is_enabled {
-        return Step::Warn(admission::disabled().summary());
+        return ClaimAction::Warn(admission::disabled().summary());
     }
     let clones = || operations.iter().map(|one| &one.record).filter(|record| record.kind() == Kind::Clone);
     let near = || clones().filter(|record| record.namespace == namespace);
@@ -71,7 +74,7 @@ pub(crate) fn clone(
         || near().count() >= CLONE_RECORDS_MAX
         || clones().filter(is_unfinished).count() >= CLONES_MAX
     {
-        return Step::Note("waiting for other clones".to_owned());
+        return ClaimAction::Note("waiting for other clones".to_owned());
     }
     request(Record::new(Request::Clone, namespace, [objects::name(claim).to_owned()]), &id)
 }
@@ -81,7 +84,7 @@ pub(crate) fn recover(
     objects: &dyn Objects,
     name: &str,
     operations: &[Operation],
-) -> Vec<(String, String, Step)> {
+) -> Vec<(String, String, ClaimAction)> {
     let node = Nodes { objects, cluster: None }.named(name);
     let Some(node) = node.filter(|node| !node.is_ready && is_out_of_service(&node.object)) else {
         return Vec::new();
@@ -101,16 +104,16 @@ fn recover_group(
     objects: &dyn Objects,
     (node, namespace, group): (&str, &str, &[String]),
     operations: &[Operation],
-) -> Step {
+) -> ClaimAction {
     let all = Vec::from_iter(
         group.iter().filter_map(|claim| Some((claim, volumes::bound(objects, namespace, claim)?))),
     );
     let opts_in =
         |volume: &Value| volumes::class(objects, volume).as_ref().is_some_and(provisioning::recovers);
     let Some(first) =
-        all.iter().find(|(_, volume)| opts_in(volume)).and_then(|(_, volume)| Place::of(volume))
+        all.iter().find(|(_, volume)| opts_in(volume)).and_then(|(_, volume)| VolumeCopy::of(volume))
     else {
-        return Step::Nothing;
+        return ClaimAction::Nothing;
     };
     let obstacle = all.iter().find_map(|(claim, volume)| match (opts_in(volume), Status::of(volume).last) {
         (false, _) => Some(format!("the class of the claim {claim} does not allow it")),
@@ -118,7 +121,7 @@ fn recover_group(
         (true, Some(_)) => None,
     });
     if let Some(obstacle) = obstacle {
-        return Step::Warn(format!(
+        return ClaimAction::Warn(format!(
             "the volume is not recovered from the node {node} automatically: {obstacle}"
         ));
     }
@@ -133,7 +136,7 @@ fn recover_group(
     };
     match operations.iter().find(|one| one.id == id) {
         Some(own) => report(own),
-        None if operations.iter().any(is_busy) => Step::Nothing,
+        None if operations.iter().any(is_busy) => ClaimAction::Nothing,
         None => {
             let recover = Request::Recover(Recover { lost: node.to_owned(), ..Recover::default() });
             request(Record::new(recover, namespace, group.to_vec()), &id)
@@ -141,18 +144,18 @@ fn recover_group(
     }
 }
 
-fn request(record: Record, id: &str) -> Step {
-    Step::Request(Write::put(CONFIG_MAPS, Record { is_automatic: true, ..record }.config_map(id)))
+fn request(record: Record, id: &str) -> ClaimAction {
+    ClaimAction::Request(Write::put(CONFIG_MAPS, Record { is_automatic: true, ..record }.config_map(id)))
 }
 
-fn report(Operation { id, record, .. }: &Operation) -> Step {
+fn report(Operation { id, record, .. }: &Operation) -> ClaimAction {
     match record.phase {
-        Phase::Failed => Step::Warn(format!(
+        Phase::Failed => ClaimAction::Warn(format!(
             "the operation {id} has failed, and is repeated in 5 minutes: {}",
             record.message
         )),
-        Phase::Cancelled => Step::Warn(format!("the operation {id} was cancelled")),
-        Phase::Done => Step::Nothing,
-        _ => Step::Note(format!("the operation {id} copies the data")),
+        Phase::Cancelled => ClaimAction::Warn(format!("the operation {id} was cancelled")),
+        Phase::Done => ClaimAction::Nothing,
+        _ => ClaimAction::Note(format!("the operation {id} copies the data")),
     }
 }

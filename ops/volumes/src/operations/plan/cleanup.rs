@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_objects::copies::{LOCK, OPERATION, Place};
+use api_objects::copies::{LOCK, OPERATION, VolumeCopy};
 use api_objects::directories::annotation;
 use api_objects::tree::{remove, str_at};
 use jiff::{SignedDuration, Timestamp};
@@ -28,7 +28,7 @@ const KEEP_BRIEFLY: SignedDuration = SignedDuration::from_mins(5);
 const ABSENCE_MAX: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum CleanupAction {
     Commit(Vec<Write>),
     DeletePods(Vec<Deletion>),
     CreatePod(Value),
@@ -40,9 +40,9 @@ pub(crate) fn next(
     operation: &Operation,
     unchanged: Duration,
     now: Timestamp,
-) -> Option<Step> {
+) -> Option<CleanupAction> {
     let record = &operation.record;
-    let commit = |record| Some(Step::Commit(vec![operation.write(record, now)]));
+    let commit = |record| Some(CleanupAction::Commit(vec![operation.write(record, now)]));
     if record.phase == Phase::Starting {
         let mut misplaced = pods::of(objects, record);
         // The successor of a pod with a `nodeName` would be misplaced again.
@@ -53,7 +53,7 @@ pub(crate) fn next(
         match pods::stop(&misplaced, record) {
             Ok(Stop::Save(saved)) => return commit(*saved),
             Ok(Stop::Delete(deletions)) if unchanged < DELETION_WAIT => {
-                return Some(Step::DeletePods(deletions));
+                return Some(CleanupAction::DeletePods(deletions));
             }
             _ if unchanged >= wait => return commit(record.clone().ended(Phase::Done, None, now)),
             _ => {}
@@ -70,7 +70,7 @@ pub(crate) fn next(
         && record.phase.is_finished()
         && record.finished.is_none_or(|at| now.duration_since(at) >= keep(record))
     {
-        return Some(Step::Commit(vec![operation.delete()]));
+        return Some(CleanupAction::Commit(vec![operation.delete()]));
     }
     record.pods.iter().find_map(|saved| replace(objects, record, saved))
 }
@@ -112,15 +112,15 @@ fn is_settled(objects: &dyn Objects, saved: &Value) -> bool {
 }
 
 /// A saved pod is replaced also if it still runs, because the server of the attempt may be about to delete it.
-fn replace(objects: &dyn Objects, record: &Record, saved: &Value) -> Option<Step> {
+fn replace(objects: &dyn Objects, record: &Record, saved: &Value) -> Option<CleanupAction> {
     let Some(pod) = objects.get(PODS, objects::namespace(saved), objects::name(saved)) else {
         let mut pod = saved.clone();
         remove(&mut pod, "metadata.uid");
-        return Some(Step::CreatePod(pod));
+        return Some(CleanupAction::CreatePod(pod));
     };
     let is_silent = !Nodes::of(objects, record).is_alive(str_at(&pod, "spec.nodeName"));
     pods::deletion(&pod, is_silent && pods::is_on_lost_node(&pod, record))
-        .map(|one| Step::DeletePods(vec![one]))
+        .map(|one| CleanupAction::DeletePods(vec![one]))
 }
 
 fn is_obsolete(objects: &dyn Objects, record: &Record, leftover: &Leftover, now: Timestamp) -> bool {
@@ -132,6 +132,6 @@ fn is_obsolete(objects: &dyn Objects, record: &Record, leftover: &Leftover, now:
 /// A volume that was restored from a backup of the objects may name a copy again.
 fn is_named(objects: &dyn Objects, record: &Record, leftover: &Leftover) -> bool {
     let Some(volume) = objects.get(VOLUMES, "", &leftover.place.volume) else { return false };
-    Place::of(&volume).as_ref() == Some(&leftover.place)
+    VolumeCopy::of(&volume).as_ref() == Some(&leftover.place)
         && Nodes::of(objects, record).location(&volume).is_some_and(|named| named.node == leftover.node)
 }

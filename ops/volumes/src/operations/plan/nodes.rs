@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_objects::copies::{self, Place, Space};
+use api_objects::copies::{self, Space, VolumeCopy};
 use api_objects::directories::{self, PROVISIONER};
 use api_objects::ids::CopyId;
 use api_objects::kept;
@@ -87,7 +87,7 @@ impl<'a> Nodes<'a> {
 
     /// The copy that a built-in volume names.
     pub(super) fn location(self, volume: &Value) -> Option<Location> {
-        let (copy, host) = (Place::of(volume)?.copy, directories::hostname(volume));
+        let (copy, host) = (VolumeCopy::of(volume)?.copy, directories::hostname(volume));
         let node = self.of_host(host).map_or_else(|| host.to_owned(), |node| node.name().to_owned());
         Some(Location { node, host: host.to_owned(), copy })
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_objects::copies::{LOCK, Place, RECOVER, SPACE};
+use api_objects::copies::{LOCK, RECOVER, SPACE, VolumeCopy};
 use api_objects::provisioning::{RECOVERS, SELECTED_NODE};
 use api_objects::tree::set;
 use api_objects::volume_backups::STATUS;
@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use volume_data::orders::Progress;
 
-use super::attempt::{Orders, Step};
+use super::attempt::{AttemptAction, Orders};
 use super::nodes::OUT_OF_SERVICE;
 use super::{admission, attempt, automatic, cleanup, volumes};
 use crate::context::{Filters, Server};
@@ -159,7 +159,7 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
     let (request, mut objects) = (json!({"kind": "move", "to": "m"}), cluster(&json!({})));
     check(&request, json!({}), "Done []");
     let mut old = objects.get(VOLUMES, "", "pvc-b").unwrap();
-    Place::parse("pvc-b").unwrap().assign(&mut old, "m");
+    VolumeCopy::parse("pvc-b").unwrap().assign(&mut old, "m");
     objects.insert(VOLUMES, old);
     let record = admit(&objects, &request, &[]).unwrap();
     assert_eq!(Vec::from_iter(record.claims.iter().map(|claim| &*claim.name)), ["b"]);
@@ -173,7 +173,7 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
             locked: None,
             is_store_full: false,
         };
-        matches!(attempt::next(&objects, &operation, &inputs), Step::End(_))
+        matches!(attempt::next(&objects, &operation, &inputs), AttemptAction::End(_))
     };
     assert_eq!([is_refused(1 << 29), is_refused(3 << 29)], [false, true]);
 }
@@ -363,7 +363,7 @@ fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
     let inputs =
         attempt::Inputs { now: NOW, orders, since_write: Duration::ZERO, locked: None, is_store_full: false };
     let step = attempt::next(&cluster(&listed("")), &Operation::of(record.config_map("x")).unwrap(), &inputs);
-    let Step::End(mut writes) = step else { panic!("{step:?}") };
+    let AttemptAction::End(mut writes) = step else { panic!("{step:?}") };
     let Change::Put(object) = writes.remove(0).change else { panic!("the record is not written") };
     let ended = Operation::of(object).unwrap().record;
     assert_eq!((ended.phase, ended.leftovers), (Phase::Failed, Vec::new()));
@@ -495,7 +495,7 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
     let next = |objects: &Listed, copies: &[&str], hours| {
         let step =
             cleanup::next(objects, &ended(copies), Duration::ZERO, NOW + SignedDuration::from_hours(hours));
-        matches!(step, Some(cleanup::Step::Commit(writes)) if matches!(writes[0].change, Change::Delete))
+        matches!(step, Some(cleanup::CleanupAction::Commit(writes)) if matches!(writes[0].change, Change::Delete))
     };
     assert_eq!(
         [next(&objects, &[], 23), next(&objects, &[], 24), next(&objects, &["c"], 9999)],
@@ -518,7 +518,7 @@ fn a_saved_pod_does_not_wait_for_its_lost_node() {
         let step =
             cleanup::next(&cluster(&json!({"nodes/m": ready(status)})), &interrupted, Duration::ZERO, NOW);
         assert!(
-            matches!(&step, Some(cleanup::Step::DeletePods(all)) if all[0].is_forced == is_forced),
+            matches!(&step, Some(cleanup::CleanupAction::DeletePods(all)) if all[0].is_forced == is_forced),
             "{step:?}"
         );
     }

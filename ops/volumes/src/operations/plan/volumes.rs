@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::directories::{self, PROVISIONER};
 use api_objects::tree::{list_at, str_at};
 use json_tree::Value;
@@ -14,8 +14,8 @@ use crate::operations::record::Location;
 pub fn claims_on(objects: &dyn Objects, host: Option<&str>) -> BTreeMap<String, Vec<String>> {
     let mut found = BTreeMap::<String, Vec<String>>::new();
     for volume in objects.list(VOLUMES, "", host.unwrap_or(PROVISIONER)) {
-        let is_there =
-            Place::of(&volume).is_some() && host.is_none_or(|host| directories::hostname(&volume) == host);
+        let is_there = VolumeCopy::of(&volume).is_some()
+            && host.is_none_or(|host| directories::hostname(&volume) == host);
         let (namespace, name) =
             (str_at(&volume, "spec.claimRef.namespace"), str_at(&volume, "spec.claimRef.name"));
         let is_its = |claim: &Value| is_bound(claim, &volume) && !is_ephemeral(claim);
@@ -45,7 +45,7 @@ pub fn left_on(objects: &dyn Objects, host: &str) -> Vec<LeftBehind> {
             .filter(|claim| is_bound(claim, volume))
         {
             Some(claim) if is_ephemeral(&claim) => ("it is ephemeral, and ends with its pod", false),
-            _ if Place::of(volume).is_none() => {
+            _ if VolumeCopy::of(volume).is_none() => {
                 ("it is no built-in volume; use the tools of its storage driver", true)
             }
             Some(_) => return None,
@@ -78,7 +78,7 @@ pub(super) fn is_ephemeral(claim: &Value) -> bool {
 pub(crate) fn bound(objects: &dyn Objects, namespace: &str, name: &str) -> Option<Value> {
     let claim = objects.get(CLAIMS, namespace, name)?;
     let volume = objects.get(VOLUMES, "", str_at(&claim, "spec.volumeName"))?;
-    (is_bound(&claim, &volume) && Place::of(&volume).is_some()).then_some(volume)
+    (is_bound(&claim, &volume) && VolumeCopy::of(&volume).is_some()).then_some(volume)
 }
 
 fn is_bound(claim: &Value, volume: &Value) -> bool {
@@ -89,7 +89,7 @@ fn is_bound(claim: &Value, volume: &Value) -> bool {
 /// Whether a volume names this copy.
 pub(super) fn names(volume: &Value, location: &Location) -> bool {
     directories::hostname(volume) == location.host
-        && Place::of(volume).is_some_and(|place| place.copy == location.copy)
+        && VolumeCopy::of(volume).is_some_and(|place| place.copy == location.copy)
 }
 
 /// The class of a claim or of a volume.

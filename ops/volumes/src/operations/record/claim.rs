@@ -1,6 +1,6 @@
 //! One claim of an operation: the copy that it has, the copy that it gets, and where the data for that comes from.
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::ids::{ClaimUid, CopyId, SnapshotId, VolumeName};
 use api_objects::kept::{CopyAt, Lineage};
 use jiff::Timestamp;
@@ -14,7 +14,7 @@ use super::is_default;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Claim {
-    /// Its name.
+    /// The name of the claim, in the namespace of the operation.
     pub name: String,
     /// The volume whose earlier data is restored, or which is cloned; by default that of the claim.
     #[serde(skip_serializing_if = "is_default")]
@@ -22,7 +22,7 @@ pub struct Claim {
     /// The copies of that volume until the moment of a restore. Without them, only its backups count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub then: Option<Lineage>,
-    /// Its uid.
+    /// Keeps the operation away from a claim that was created again with this name.
     #[serde(skip_serializing_if = "is_default")]
     pub uid: ClaimUid,
     /// The name of its volume.
@@ -54,7 +54,7 @@ pub struct Claim {
 pub enum Origin {
     /// A backup. For an operation that makes one, this is its result.
     Backup {
-        /// Its id.
+        /// The snapshot in the repository of backups.
         snapshot: SnapshotId,
         /// The instant that it shows.
         time: Timestamp,
@@ -89,7 +89,7 @@ pub struct Location {
     pub node: String,
     /// Its host name label.
     pub host: String,
-    /// As in [`Place`].
+    /// As in [`VolumeCopy`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyId>,
 }
@@ -108,8 +108,8 @@ impl Claim {
         Some(data.part(namespace, &self.name, self.from.as_ref().map(|from| from.node.as_str())))
     }
 
-    pub(in crate::operations) fn place(&self, location: &Location) -> Place {
-        Place { volume: self.volume.clone(), copy: location.copy.clone() }
+    pub(in crate::operations) fn place(&self, location: &Location) -> VolumeCopy {
+        VolumeCopy { volume: self.volume.clone(), copy: location.copy.clone() }
     }
 
     /// Whether the volume names a kept copy again, so that nothing is copied.

@@ -132,7 +132,7 @@ pub struct Offer {
 }
 
 impl Request {
-    /// Its kind.
+    /// The kind of operation, without its parameters.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Move(_) => Kind::Move,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_objects::copies::Place;
+use api_objects::copies::VolumeCopy;
 use api_objects::volume_backups::{Completed, Status};
 use command::failure::{Code, Failure};
 use jiff::Timestamp;
@@ -92,7 +92,7 @@ impl Admission<'_> {
             return Ok(());
         };
         // An old directory may hold more than its size. Only a move, which can refuse, gives it a limit.
-        if Place::of(&source).is_some_and(|place| place.copy.is_none()) {
+        if VolumeCopy::of(&source).is_some_and(|place| place.copy.is_none()) {
             claim.file_system = Some("directory".to_owned());
         }
         let Some(Completed { time: last, server, is_on_same_host, .. }) = Status::of(&source).last else {
