@@ -12,7 +12,7 @@ user() {
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: $2}
-spec: {accessModes: [ReadWriteOnce], storageClassName: ${3:-null}, resources: {requests: {storage: 64Mi}}}
+spec: {accessModes: [ReadWriteOnce], storageClassName: ${3:-local}, resources: {requests: {storage: 64Mi}}}
 ---
 apiVersion: v1
 kind: Pod
@@ -83,6 +83,7 @@ take_a_snapshot() {
 remove_pods() { kubectl delete pods "$@" >/dev/null; }
 
 first_boot() {
+    PATIENCE=20
     install_on_disks
     share_a_volume
     take_a_snapshot
@@ -132,5 +133,5 @@ third_boot() {
 
 echo boot >>boots
 sync boots
-PATIENCE=300
+PATIENCE=150
 case $(wc -l <boots) in 1) first_boot ;; 2) second_boot ;; *) third_boot ;; esac

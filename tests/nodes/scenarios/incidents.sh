@@ -12,7 +12,7 @@ app() {
       template: {metadata: {labels: {app: web}, ${3:-}}, spec: {nodeSelector: {kubernetes.io/hostname: $2}, terminationGracePeriodSeconds: 0,
         volumes: [{name: d, persistentVolumeClaim: {claimName: data}}], containers: [{name: main, image: 'busybox:1.36',
           volumeMounts: [{name: d, mountPath: /d}],
-          command: [sh, -c, 'echo works >/tmp/index.html; httpd -h /tmp; while head -c 4096 /dev/zero >>/d/log; do sleep 9; done; exit 1']}]}}}"
+          command: [sh, -c, 'echo works >/tmp/index.html; httpd -h /tmp; while head -c 999999 /dev/zero >/d/work && rm /d/work; do sleep 9; done; exit 1']}]}}}"
     kubectl -n "$1" expose deployment web --port 80 >/dev/null
     shows 'works' visit "$1"
 }

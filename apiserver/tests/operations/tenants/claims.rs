@@ -49,7 +49,7 @@ impl Shop {
                 "claimRef": {"namespace": "shop", "name": "data", "uid": owner},
             },
         });
-        copies::Place { volume: ids::VolumeName::new("pvc-a"), copy: copy.map(ids::CopyId::new) }
+        copies::VolumeCopy { volume: ids::VolumeName::new("pvc-a"), copy: copy.map(ids::CopyId::new) }
             .assign(&mut volume, "n");
         must(&admin, 201, "POST", "/api/v1/persistentvolumes", &volume).await;
         Self { api, admin, tenant, owner: owner.as_str().expect("a uid").to_owned() }
@@ -253,7 +253,7 @@ async fn a_copy_comes_back_without_the_lock_of_an_earlier_operation() {
     shop.reclaim().await;
     assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
     let volume = must(&shop.admin, 200, "GET", VOLUME, NONE).await;
-    assert_eq!(copies::Place::of(&volume).and_then(|place| place.copy).as_deref(), Some("a1"));
+    assert_eq!(copies::VolumeCopy::of(&volume).and_then(|place| place.copy).as_deref(), Some("a1"));
     assert_eq!(directories::annotation(&volume, LOCK), None);
 }
 
