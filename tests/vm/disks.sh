@@ -107,7 +107,7 @@ second_boot() {
     mv /disks/unplugged /disks/backups
     rm /disks/late
     systemctl start mnt-backups.mount
-    shows 'Cluster *healthy*' kontiki status
+    shows '*Cluster       healthy*' kontiki status
     # A pod without a controller ends with a shutdown of its host.
     remove_pods first
     user first data
@@ -125,7 +125,7 @@ second_boot() {
 third_boot() {
     step "the volume has its last write, and its backups are whole"
     shows "$(cat after)" sum
-    shows 'Cluster *healthy*' kontiki status
+    shows '*Cluster       healthy*' kontiki status
     plainly kontiki backup create $BACKUPS/kontiki
     shows '*the data is whole in [2-9] backups of 1 volume*' kontiki backup verify $BACKUPS/kontiki
     step "done"

@@ -121,11 +121,6 @@ kubectl exec writer -- rm /first/large
 shows '*the data is whole in 3 backups of 3 volumes' ends 0 "$KONTIKI" backup verify small --keys keys
 if has restic; then stock "small/volumes/$first" check --read-data; fi
 
-# A backup whose hook has failed is kept, and is no good one.
-kubectl annotate --overwrite pod writer pre.hook.backup.velero.io/command=false >/dev/null
-admin backup create "$FOLDER/backups" >/dev/null
-shows '*VolumeBackupFailing*default/first (the files are saved, but the pre hook*' admin status
-
 # A hook that is required fails the backup, and the second hook still runs.
 kubectl exec writer -- rm /first/hooks
 kubectl annotate --overwrite pod writer pre.hook.backup.velero.io/{command=false,on-error=Fail} >/dev/null
@@ -165,9 +160,13 @@ PATIENCE=0 shows '*was written with other keys*' ends 1 admin backup create "$FO
 remove -n kube-system secret/kontiki-volume-backups
 secret "$password"
 
-# The scheduled backups of deleted volumes expire, and manual ones stay.
+# A backup whose hook has failed is kept, and is no good one.
 kubectl annotate pvc second third kontiki.local/backup-interval=never >/dev/null
+kubectl annotate pod writer pre.hook.backup.velero.io/{command=false,on-error-} >/dev/null
 admin backup create "$FOLDER/backups" >/dev/null
+shows '*VolumeBackupFailing*default/first (the files are saved, but the pre hook*' admin status
+
+# The scheduled backups of deleted volumes expire, and manual ones stay.
 remove pod writer
 remove pvc first second
 shows "$(printf '%s\n' "$first" "$third" | sort)" ls backups/volumes
