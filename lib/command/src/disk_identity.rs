@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -116,6 +117,16 @@ impl Guarded {
             written.map_err(|failure| io::Error::other(failure.summary()))?;
         }
         if has_consent { fs::remove_file(directory.join(CONSENT)) } else { Ok(()) }
+    }
+
+    /// Whether the directory was deleted, as opposed to being on a missing disk. An absent disk leaves its mount point behind, and
+    /// cannot be the file system that has the record.
+    pub fn was_deleted(&self) -> bool {
+        let device = |path: &Path| self.reach(path).and_then(fs::metadata).ok().map(|found| found.dev());
+        let found = self.reach(&self.directory).and_then(fs::symlink_metadata);
+        found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            && self.read().is_some_and(|record| self.is_mount(&record.mount))
+            && self.directory.parent().and_then(device).is_some_and(|own| Some(own) == device(&self.record))
     }
 
     /// Removes the mark and the record, as far as they exist.

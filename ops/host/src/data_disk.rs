@@ -42,12 +42,12 @@ impl DataDisk {
         Self { guarded }
     }
 
-    /// Writes nothing.
+    /// Writes nothing. A directory that was deleted passes, because scripts begin anew that way.
     ///
     /// # Errors
     /// The directory is not that of the last start.
     pub fn check(&self) -> Result<(), Failure> {
-        self.guarded.iter().flatten().try_for_each(Guarded::check)
+        self.guarded.iter().flatten().filter(|guarded| !guarded.was_deleted()).try_for_each(Guarded::check)
     }
 
     /// Removes the marks and the records, so that any directory passes.
@@ -70,6 +70,7 @@ impl DataDisk {
             pauses = pauses.wrapping_add(1);
         }
         let Some([top, own]) = &self.guarded else { return };
+        [top, own].into_iter().filter(|guarded| guarded.was_deleted()).for_each(Guarded::forget);
         // Manuals and messages tell users to move the folder of a role away, so it has an identity only with a disk of its own.
         let has_own_disk = || own.directory.is_dir() && own.mount() != top.mount();
         let adopted = top.adopt().and_then(|()| if has_own_disk() { own.adopt() } else { Ok(()) });
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_folder_of_a_role_may_be_moved_away_and_the_directory_may_not() {
+    fn a_deleted_directory_begins_anew_and_an_empty_one_may_be_a_mount_point() {
         let top = tempfile::tempdir().unwrap();
         let data = top.path().join("data");
         let disk = DataDisk::new(&data, Role::Server, Some(&top.path().join("kubeconfig")));
@@ -134,6 +135,12 @@ mod tests {
         std::fs::remove_dir(data.join("server")).unwrap();
         disk.check().unwrap();
         std::fs::remove_dir_all(&data).unwrap();
+        disk.wait();
+        disk.check().unwrap();
+        std::fs::remove_dir_all(&data).unwrap();
+        std::os::unix::fs::symlink("absent", &data).unwrap();
+        assert!(disk.check().is_err());
+        std::fs::remove_file(&data).and_then(|()| std::fs::create_dir(&data)).unwrap();
         assert!(disk.check().is_err());
     }
 }
