@@ -130,9 +130,10 @@ fn filter(quiet: bool, verbose: u8) -> String {
     let own = |level: &str| OWN.map(|target| format!("{target}={level}")).join(",");
     match (quiet, verbose) {
         (true, _) => format!("error,{OPENRAFT}"),
+        // On a host without tzdata, jiff would warn before the output of each command that it shows times in UTC.
         (false, 0) => {
             format!(
-                "warn,kontiki=info,netproxy=info,ingress=info,acme=info,controllers::election=info,{OPENRAFT}"
+                "warn,jiff=error,kontiki=info,netproxy=info,ingress=info,acme=info,controllers::election=info,{OPENRAFT}"
             )
         }
         (false, 1) => format!("warn,{OPENRAFT},{}", own("debug")),
