@@ -250,10 +250,7 @@ impl Server {
         let (sender, failed) = tokio::sync::mpsc::channel(4);
         let node = config.node.as_ref().map(|node| (node.name.clone(), node.runtime_endpoint.clone()));
         if let Some(peers) = peers {
-            let (backups, stopping) = (prepared.backups, stop.clone());
-            tasks.spawn(async move {
-                restarting("backups", stopping, |stop| backups.run(stop)).await.unwrap_or(())
-            });
+            tasks.spawn(run_backups(prepared.backups, stop.clone()));
             let watching = report_exclusion(peers, store.clone(), sender.clone());
             tasks.spawn(stop.clone().run_until_cancelled_owned(watching).map(drop));
         }
@@ -476,6 +473,10 @@ async fn bootstrap(api: &ApiServer, store: &Store, peers: Option<&Peers>) -> Res
         () = api.bootstrap() => Ok(()),
         failure = excluded => Err(failure),
     }
+}
+
+async fn run_backups(backups: kontiki_backup::schedule::Backups, stop: CancellationToken) {
+    restarting("backups", stop, |stop| backups.run(stop)).await.unwrap_or(());
 }
 
 /// Reports when the cluster has excluded this server, which then ends.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use api_objects::directories::ROOT;
 use command::disk_identity::Guarded;
-use kontiki_backup::destination::{KnownDirectory, share_disks_with_node};
+use kontiki_backup::destination::KnownDirectory;
+use kontiki_backup::room::share_disks_with_node;
 use kontiki_backup::schedule::Backups;
 use nodeagent::VolumeDisk;
 use raft_store::Store;

@@ -80,7 +80,7 @@ STAGES = (
                  patterns('tests::nodes scenarios::troubles::every_server')),
             Part('way-back', '30 seeds of an operator who changes, deletes and restores an application',
                  patterns('tests::nodes scenarios::random_operators')),
-            Part('host-disks', 'the scenarios of volumes on ext4, xfs and btrfs, nearly full, and without loop devices'),
+            Part('host-disks', 'the scenarios of volumes on ext4, xfs and btrfs, nearly full, without loop devices'),
             Part('runtime', 'containerd 2 from the folder CONTAINERD, and an installation on that in CONTAINERD_1_7'),
             Part('soak', '90 minutes of churn, backups and moves, in which nothing may leak'),
         ),

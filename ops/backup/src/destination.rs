@@ -1,37 +1,16 @@
-//! Protects the disks of backups: the directory of the schedule must be the one that the server has written to before, and no
-//! backup may fill a disk that the node needs. All functions block.
+//! The directory of the schedule must be the one that the server has written to before, and not the empty mount point of its disk.
+//! All functions block.
 
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
 use command::disk_identity::Guarded;
 use command::failure::Failure;
-use rustix::fs::StatFs;
 
 use crate::files::is_url;
 use crate::folder::failed;
 
 /// The record in the directory of the store.
 const RECORD: &str = "backup-disk.json";
-/// Backups of volumes and images leave a twentieth of any file system free, and at most this. The store and the backups of its
-/// objects may be on the same disk, and the removal of old backups needs room too.
-const RESERVE_BYTES_MAX: u64 = 2 << 30;
-
-/// A process has at most one node, and every writer of backups must respect it.
-static OF_NODE: OnceLock<NodeReserve> = OnceLock::new();
-
-/// Given the capacity of a disk, the threshold for eviction and the free space that volumes leave, if the node uses that disk.
-pub type NodeReserve = Box<dyn Fn(u64) -> Option<(u64, u64)> + Send + Sync>;
-
-/// What is about to be written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writing {
-    /// A snapshot of the objects. It is small, and may use half of the margin that data leaves above the threshold.
-    Objects,
-    /// The data of volumes and images, or what is cached of it.
-    Data,
-}
 
 /// What one server remembers about the directory of the schedule. A bucket cannot be unmounted, and always passes.
 #[derive(Clone, Debug, Default)]
@@ -72,52 +51,5 @@ impl KnownDirectory {
             record,
             is_of_machine: true,
         })
-    }
-}
-
-/// Makes all later backups of this process leave room for its node.
-pub fn share_disks_with_node(reserve: NodeReserve) {
-    OF_NODE.get_or_init(|| reserve);
-}
-
-/// Fails if a file system cannot spare this many bytes.
-pub fn check_room(disk: &StatFs, bytes: u64, writing: Writing) -> io::Result<()> {
-    let unit = u64::try_from(disk.f_frsize).unwrap_or(0);
-    let (free, total) = (disk.f_bavail.saturating_mul(unit), disk.f_blocks.saturating_mul(unit));
-    let reserve = reserve(total, OF_NODE.get().and_then(|of_node| of_node(total)), writing);
-    // Some file systems report no size.
-    if total == 0 || reserve == 0 || free >= reserve.saturating_add(bytes) {
-        return Ok(());
-    }
-    let text =
-        format!("the destination is full: backups leave {} MiB of its disk free", reserve.div_ceil(1 << 20));
-    Err(io::Error::new(ErrorKind::StorageFull, text))
-}
-
-fn reserve(total: u64, of_node: Option<(u64, u64)>, writing: Writing) -> u64 {
-    let (threshold, kept) = of_node.unwrap_or_default();
-    match writing {
-        Writing::Objects => threshold.midpoint(kept),
-        Writing::Data => kept.max(RESERVE_BYTES_MAX.min(total / 20)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backups_leave_a_part_of_each_disk_free_and_stay_above_the_threshold_of_the_node() {
-        for (total, of_node, of_objects, of_data) in [
-            (100, None, 0, 5),
-            (1 << 20, None, 0, 2048),
-            (1000, Some((150, 278)), 214, 278),
-            (10_000, Some((0, 128)), 64, 500),
-        ] {
-            let of_node = of_node.map(|(threshold, kept): (u64, u64)| (threshold << 20, kept << 20));
-            let reserves =
-                [Writing::Objects, Writing::Data].map(|writing| reserve(total << 20, of_node, writing) >> 20);
-            assert_eq!(reserves, [of_objects, of_data], "{total}");
-        }
     }
 }

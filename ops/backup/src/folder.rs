@@ -12,9 +12,9 @@ use raft_store::backup::{Frame, Frozen};
 use raft_store::{Revision, View};
 use serde::{Deserialize, Serialize};
 
-use crate::destination::{Writing, check_room};
 use crate::files;
 use crate::moment::Moment;
+use crate::room::{Writing, check_room};
 use crate::tree::file_system;
 
 /// The description of a backup.

@@ -28,6 +28,7 @@ mod parts;
 mod past;
 mod pruning;
 pub mod request;
+pub mod room;
 pub mod schedule;
 pub mod selection;
 pub mod tree;

@@ -14,8 +14,8 @@ use raft_store::Seams;
 use rustix::fs::StatFs;
 
 use crate::bucket::Bucket;
-use crate::destination::{Writing, check_room};
 use crate::files::is_url;
+use crate::room::{Writing, check_room};
 
 /// The folder of a directory for files that are being written. It keeps what a killed process has left.
 pub const UNFINISHED: &str = "unfinished";

@@ -69,4 +69,4 @@ messages
 if has chromedriver; then python3 -B "$HERE/programs/bad_day.py"; fi
 cluster restart agent-0
 shows '*resolved WorkloadDown: deployment shop/web*' messages
-! grep -qx refused server-0.calls
+! grep -qx refused server-0.calls || exit 1

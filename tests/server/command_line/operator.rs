@@ -111,10 +111,12 @@ async fn the_claims_of_a_lost_node_are_named(servers: &Servers) -> Result<()> {
         ["by-hand", "1.0 MiB", "burnt", "d ago, paused 7 ms"].iter().all(|part| listed.contains(part)),
         "{listed}"
     );
-    let claim = "/api/v1/namespaces/default/persistentvolumeclaims/pvc-orders";
-    servers.all[0].must(Method::DELETE, claim, None).await?;
+    for name in ["pvc-orders", "by-hand"] {
+        let claim = format!("/api/v1/namespaces/default/persistentvolumeclaims/{name}");
+        servers.all[0].must(Method::DELETE, &claim, None).await?;
+    }
     let is_healthy = async || servers.run("status --kubeconfig s1.kubeconfig", 0).map(|_| true);
-    until("the cluster is healthy without the claim", is_healthy).await
+    until("the cluster is healthy without the claims", is_healthy).await
 }
 
 async fn kubeconfigs_are_merged_and_run_plugins(servers: &Servers) -> Result<()> {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_backup::destination::{Writing, check_room};
+use kontiki_backup::room::{Writing, check_room};
 use volume_data::cache::Cached;
 
 use super::repository::{Repository, destination, is_shared};

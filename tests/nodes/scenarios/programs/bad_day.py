@@ -7,9 +7,11 @@ from browser import go, run, view
 
 with browser.started() as page:
     page.open(run(os.environ["KONTIKI"], "ui"))
-    view(page, "lost-overview", "workloads are down", "A loss now would cost", "kontiki volume recover --from-node agent-0")
+    advice = "kontiki volume recover --from-node agent-0"
+    view(page, "lost-overview", "workloads are down", "A loss now would cost", advice)
     incidents = page.run("return [...document.querySelectorAll('.findings > li')].map((one) => one.innerText)")
-    assert 0 < incidents[0].index("NodeNotReady") < incidents[0].index("shop/web") < incidents[0].index("VolumeLost"), incidents
+    first = incidents[0]
+    assert 0 < first.index("NodeNotReady") < first.index("shop/web") < first.index("VolumeLost"), incidents
     go(page, "workloads")
     view(page, "lost-workloads", "0 of 1 ready", "The node agent-0 does not answer")
     go(page, "claims")

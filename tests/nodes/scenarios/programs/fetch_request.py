@@ -1,4 +1,4 @@
-"""Writes the gRPC request for a snapshot from the member with this number. It names another cluster, so it is always refused."""
+"""Writes the gRPC request for a snapshot from the member with this number, in the name of another cluster."""
 
 import sys
 
