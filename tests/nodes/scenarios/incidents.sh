@@ -2,7 +2,7 @@
 # Ordinary work sends no notification. An application that fails its clients is named in one, behind its cause.
 # KONTIKI_TEST_QUIET_SECONDS is the length of the ordinary work (3600). SCREENSHOTS names a folder for pictures of the web UI.
 
-PATIENCE=300
+export PATIENCE=300
 # app NAME NODE [FIELDS OF THE POD'S METADATA]: a namespace with a Deployment, its claim and its Service. The pod exits when it
 # cannot write.
 app() {
