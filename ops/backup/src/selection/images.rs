@@ -12,10 +12,12 @@ use restore_plan::{ImageChoice, ImageStates};
 use super::volumes::tree;
 use super::{Encoder, NAMESPACES, Plan, States, new_uid};
 
-/// What exists of the images that the namespace had; with `named`, of those that this object uses.
+/// What exists of the images that the namespace had; with `named`, of those that this object uses. A present namespace
+/// that is not known to continue the earlier one gets only images that it has owned before, as after the restore of an older uid.
 pub(super) fn states(
     namespace: &str,
     named: Option<&Key>,
+    is_at_home: bool,
     backup_of: &dyn Fn(&Record) -> Option<PathBuf>,
     states: States<'_>,
 ) -> Vec<(Key, ImageStates)> {
@@ -26,7 +28,9 @@ pub(super) fn states(
     let [mut then, mut now] =
         [states.then, states.now].map(|view| crate::images::records(view, namespace, states.open));
     then.retain(|(_, record)| {
-        record.belongs_to(&uid_then) && used.as_ref().is_none_or(|used| record.is_among(used))
+        record.belongs_to(&uid_then)
+            && (is_at_home || record.belongs_to(&uid_after))
+            && used.as_ref().is_none_or(|used| record.is_among(used))
     });
     now.retain(|(_, record)| record.belongs_to(&uid_after));
     let described = |(key, mut then): (Key, Record)| {

@@ -43,8 +43,8 @@ impl Plan {
         };
         // A later namespace of that name may belong to another tenant.
         let is_at_home = is_at_home(&Key::new(NAMESPACES, namespace, ""), states, sources.past);
-        let found = is_at_home.then(|| images::states(namespace, named, sources.backup_of, states));
-        let (keys, images): (Vec<Key>, _) = found.into_iter().flatten().unzip();
+        let found = images::states(namespace, named, is_at_home, sources.backup_of, states);
+        let (keys, images): (Vec<Key>, _) = found.into_iter().unzip();
         let inventory =
             Inventory { objects: Vec::new(), volumes: self.volume_states(namespace, states), images };
         let plan = restore_plan::plan(&request, &inventory);

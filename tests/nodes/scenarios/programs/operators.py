@@ -218,7 +218,12 @@ class Operator:
             self.go_back(then, self.claim.best(then.state), '--at', moment.time, is_deleted=True)
             return
         said = self.kontiki(way, '--at', moment.time)
-        self.note, self.image = then.note, then.image
+        self.note = then.note
+        if way == 'restore':
+            self.image = then.image
+        elif self.image != then.image:
+            # An undelete brings back the last data, and so the image that has written it.
+            assert 'keeps its later image' in said, f'no warning names the earlier image: {said}'
         self.check()
         same('the source', self.source(said), f'node {last.files.node}, deleted data')
 
