@@ -28,6 +28,7 @@ pub(super) fn spawn(
     options: &mut nodeagent::Options,
     stop: &CancellationToken,
 ) -> Option<Verdict> {
+    remove_empty_results();
     let folder = node.cni_conf_dir.as_ref();
     if clients.is_separate && folder.is_none() {
         return None;
@@ -50,6 +51,23 @@ pub(super) fn spawn(
     };
     tasks.spawn(stop.clone().run_until_cancelled_owned(retrying("host-network", keep)).map(drop));
     Some(verdict)
+}
+
+/// The CNI library does not sync its records, so a power cut leaves recent ones empty. containerd then fails to stop the old
+/// sandbox for ever, and its pod never starts again. Without the record, the plugins remove the network by the id of the sandbox.
+fn remove_empty_results() {
+    let entries = std::fs::read_dir(CNI_RESULTS).into_iter().flatten().flatten();
+    for entry in
+        entries.filter(|entry| entry.metadata().is_ok_and(|found| found.is_file() && found.len() == 0))
+    {
+        let path = entry.path();
+        match std::fs::remove_file(&path) {
+            Ok(()) => tracing::info!(file = %path.display(), "removed an empty record of a pod's network"),
+            Err(error) => {
+                tracing::warn!(file = %path.display(), %error, "cannot remove an empty record of a pod's network")
+            }
+        }
+    }
 }
 
 /// Starts the report of the host in its Node object. It does not depend on the node agent, which waits for its runtime.
