@@ -30,6 +30,8 @@ remove node "$node"
 crash server-0
 counts 3
 shows '0' field pod/redis-0 '..restartCount'
+# A power cut leaves the records of the CNI library empty.
+on "$node" sh -c 'truncate --no-create -s 0 /var/lib/cni/results/*'
 cluster kill --containers "$node"
 cluster restart "$node"
 counts 4

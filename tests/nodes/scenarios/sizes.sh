@@ -94,7 +94,10 @@ on server-0 sh -c "fallocate --dig-holes $ROOT/.deleted.$late*/image"
 "$KONTIKI" undelete pvc/late >/dev/null
 shows '*No space left on device*' on server-0 sh -c "fallocate -l 2G $ROOT/other; cat /dev/zero >>$ROOT/other"
 user late
-shows '*not enough space on the node*' kubectl events --for pod/late
+refusal='not enough space on the node'
+# A full btrfs cannot even rename the directory back.
+[ "$kind" != btrfs ] || refusal="@($refusal|No space left on device)"
+shows "*$refusal*" kubectl events --for pod/late
 write small more 20 >/dev/null
 write growing file 30 >/dev/null
 more=$(sum small more) file=$(sum growing file)
@@ -106,7 +109,7 @@ shows '0' devices "${small##*/}"
 shows '0' devices "$FOLDER/disk"
 unshare --mount sh -ec "mkdir look; mount -o loop disk look; rm look/other
     e2fsck -fn look/${small##*/}/image >/dev/null; xfs_repair -nf look/${growing##*/}/image >/dev/null 2>&1
-    mkdir -p server-0/root/top/changes$ROOT; cp -a --sparse=always look/pvc-* server-0/root/top/changes$ROOT"
+    mkdir -p server-0/root/top/changes$ROOT; cp -a --sparse=always look/pvc-* \$(ls -d look/.deleted.* 2>/dev/null) server-0/root/top/changes$ROOT"
 cluster restart server-0
 shows "*serves no built-in volume*nothing is mounted at $ROOT*.kontiki-new*" admin status
 shows "*nothing is mounted at $ROOT*" kubectl events --for pod/late
