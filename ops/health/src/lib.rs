@@ -1,4 +1,4 @@
-//! The health of a cluster, and who is told about it.
+//! The status of a cluster, and the notifications about its findings.
 //!
 //! | Module | Responsibility |
 //! |---|---|
