@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
 
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use serde::{Deserialize, Serialize};
@@ -41,6 +42,9 @@ struct Record {
     directory: PathBuf,
     mark: String,
     mount: PathBuf,
+    /// See [`Guarded::parent`].
+    #[serde(default)]
+    parent: Option<(u64, SystemTime)>,
 }
 
 /// Lets the next start use a directory that a command has just filled on purpose, also if it is on a new disk.
@@ -110,7 +114,7 @@ impl Guarded {
             Some(before) if !has_consent && !self.is_mount(&before.mount) => return Ok(()),
             _ => self.mount(),
         };
-        let record = Record { directory: self.directory.clone(), mark, mount };
+        let record = Record { directory: self.directory.clone(), mark, mount, parent: self.parent() };
         if before.as_ref() != Some(&record) {
             let written =
                 private_file::write_private(&self.record, &(serde_json::to_string(&record)? + "\n"));
@@ -119,14 +123,24 @@ impl Guarded {
         if has_consent { fs::remove_file(directory.join(CONSENT)) } else { Ok(()) }
     }
 
-    /// Whether the directory was deleted, as opposed to being on a missing disk. An absent disk leaves its mount point behind, and
-    /// cannot be the file system that has the record.
+    /// Whether the directory was deleted, as opposed to being on a missing disk. An absent disk leaves its mount point behind.
+    /// Another disk has another folder above the directory, and cannot be the file system that has the record.
     pub fn was_deleted(&self) -> bool {
-        let device = |path: &Path| self.reach(path).and_then(fs::metadata).ok().map(|found| found.dev());
         let found = self.reach(&self.directory).and_then(fs::symlink_metadata);
-        found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-            && self.read().is_some_and(|record| self.is_mount(&record.mount))
-            && self.directory.parent().and_then(device).is_some_and(|own| Some(own) == device(&self.record))
+        let is_absent = found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        let Some(record) = self.read().filter(|record| is_absent && self.is_mount(&record.mount)) else {
+            return false;
+        };
+        let device = |path: &Path| self.reach(path).and_then(fs::metadata).ok().map(|found| found.dev());
+        (record.parent.is_some() && record.parent == self.parent())
+            || self.directory.parent().and_then(device).is_some_and(|own| Some(own) == device(&self.record))
+    }
+
+    /// The id of the file system, and the time at which the folder above the directory was created, if that is known. Neither
+    /// is enough alone: xfs derives its id from the number of the device, and a script formats several disks in one second.
+    fn parent(&self) -> Option<(u64, SystemTime)> {
+        let parent = self.reach(self.directory.parent()?).ok()?;
+        Some((rustix::fs::statvfs(&*parent).ok()?.f_fsid, parent.metadata().ok()?.created().ok()?))
     }
 
     /// Removes the mark and the record, as far as they exist.
@@ -207,6 +221,22 @@ mod tests {
         fs::remove_dir_all(&data.directory).unwrap();
         fs::rename(&away, &data.directory).unwrap();
         data.check().unwrap();
+    }
+
+    #[test]
+    fn a_deletion_is_told_from_another_disk_also_if_the_record_is_on_another_file_system() {
+        let (top, records) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+        let data = Guarded { record: records.path().join("record"), ..guarded(top.path(), "disk/data") };
+        data.adopt().unwrap();
+        assert!(!data.was_deleted());
+        fs::remove_dir_all(&data.directory).unwrap();
+        let has_birth_times = top.path().metadata().unwrap().created().is_ok();
+        assert_eq!(data.was_deleted(), has_birth_times);
+
+        let mut record = data.read().unwrap();
+        record.parent = record.parent.map(|(file_system, _)| (file_system, SystemTime::UNIX_EPOCH));
+        fs::write(&data.record, serde_json::to_vec(&record).unwrap()).unwrap();
+        assert!(!data.was_deleted());
     }
 
     #[test]
