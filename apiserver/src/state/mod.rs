@@ -39,7 +39,7 @@ use crate::resources::encoding::versions::{self, Versions};
 use crate::resources::settings::Settings;
 use crate::resources::storage::ages::Ages;
 use crate::resources::storage::codec::Codec;
-use crate::resources::storage::turns::Turns;
+use crate::resources::storage::locks::WriterLocks;
 use crate::state::config::Config;
 use crate::state::local::Local;
 use crate::state::reviewers::Reviewer;
@@ -111,7 +111,7 @@ pub(crate) struct State {
     /// The client certificates of users.
     pub(crate) sightings: Sightings,
     pub(crate) metrics: Metrics,
-    pub(crate) turns: Turns,
+    pub(crate) turns: WriterLocks,
     pub(crate) ages: Ages,
     pub(crate) flow: FlowControl,
     pub(crate) bodies: Bodies,
@@ -172,7 +172,7 @@ impl State {
             trusted: watch::Sender::new(None),
             sightings: Sightings::default(),
             metrics: Metrics::default(),
-            turns: Turns::default(),
+            turns: WriterLocks::default(),
             ages: Ages::default(),
             flow: FlowControl::new(seams.clock.clone()),
             bodies: Bodies::new(config.memory_bytes),

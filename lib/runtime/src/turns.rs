@@ -1,17 +1,22 @@
-//! Queues in which namespaces take turns, so that the items of one namespace delay those of another by at most one item.
+//! The queue in which owners take turns, so that the items of one owner delay those of another by at most one item. An owner is
+//! usually a namespace.
+//!
+//! It suits items of similar cost. Where costs differ much, owners are charged for them instead: for bytes in the API server, for
+//! time in the proxies, and for steps in the scheduler.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::mpsc;
 
-/// Keeps the order within each namespace. The order between them depends only on the sequence of calls.
+/// Keeps the order within each owner. The order between them depends only on the sequence of calls.
 #[derive(Debug)]
-pub struct Turns<T> {
+pub struct Turns<T, Owner = Arc<str>> {
     /// No queue is empty.
-    queues: BTreeMap<Arc<str>, VecDeque<T>>,
+    queues: BTreeMap<Owner, VecDeque<T>>,
     /// The keys of `queues`, the next one first.
-    order: VecDeque<Arc<str>>,
+    order: VecDeque<Owner>,
     count: usize,
 }
 
@@ -34,36 +39,43 @@ pub fn channel<T>(max: usize) -> (Sender<T>, Receiver<T>) {
     (Sender { items: Arc::clone(&items), max, added: sender }, Receiver { items, added: receiver })
 }
 
-impl<T> Default for Turns<T> {
+impl<T, Owner> Default for Turns<T, Owner> {
     fn default() -> Self {
         Self { queues: BTreeMap::new(), order: VecDeque::new(), count: 0 }
     }
 }
 
-impl<T> Turns<T> {
-    /// Adds an item behind the others of its namespace.
-    pub fn push(&mut self, namespace: &str, item: T) {
+impl<T, Owner: Ord + Clone> Turns<T, Owner> {
+    /// Adds an item behind the others of its owner.
+    pub fn push_for(&mut self, owner: Owner, item: T) {
         self.count += 1;
-        if let Some(queue) = self.queues.get_mut(namespace) {
-            return queue.push_back(item);
-        }
-        let namespace: Arc<str> = namespace.into();
-        self.order.push_back(Arc::clone(&namespace));
-        self.queues.insert(namespace, VecDeque::from([item]));
+        let queue = self.queues.entry(owner).or_insert_with_key(|owner| {
+            self.order.push_back(owner.clone());
+            VecDeque::with_capacity(1)
+        });
+        queue.push_back(item);
     }
 
-    /// Takes the oldest item of the next namespace.
+    /// Takes the oldest item of the next owner.
     pub fn pop(&mut self) -> Option<T> {
-        let namespace = self.order.pop_front()?;
-        let queue = self.queues.get_mut(&namespace).expect("each namespace in the order has a queue");
-        let item = queue.pop_front();
+        self.pop_chosen(|_, _| Some(0))
+    }
+
+    /// Asks the owners in their order for the index of an item that may go now, and takes the first. The others keep their turn.
+    pub fn pop_chosen(&mut self, choose: impl Fn(&Owner, &VecDeque<T>) -> Option<usize>) -> Option<T> {
+        let mut owners = self.order.iter().enumerate();
+        let (turn, index) =
+            owners.find_map(|(turn, owner)| Some((turn, choose(owner, &self.queues[owner])?)))?;
+        let queue = self.queues.get_mut(&self.order[turn]).expect("each owner in the order has a queue");
+        let item = queue.remove(index)?;
+        let owner = self.order.remove(turn).expect("found above");
         if queue.is_empty() {
-            self.queues.remove(&namespace);
+            self.queues.remove(&owner);
         } else {
-            self.order.push_back(namespace);
+            self.order.push_back(owner);
         }
         self.count -= 1;
-        item
+        Some(item)
     }
 
     /// Number of items.
@@ -71,9 +83,28 @@ impl<T> Turns<T> {
         self.count
     }
 
+    /// Number of items of one owner.
+    pub fn count_of<Key: Ord + ?Sized>(&self, owner: &Key) -> usize
+    where
+        Owner: Borrow<Key>,
+    {
+        self.queues.get(owner).map_or(0, VecDeque::len)
+    }
+}
+
+impl<T> Turns<T> {
+    /// Adds an item behind the others of its namespace. It allocates the name only for a namespace that has none.
+    pub fn push(&mut self, namespace: &str, item: T) {
+        let Some(queue) = self.queues.get_mut(namespace) else {
+            return self.push_for(namespace.into(), item);
+        };
+        queue.push_back(item);
+        self.count += 1;
+    }
+
     /// Drops an item of the largest namespace for one of this namespace. Returns false if that would not be fairer.
     fn make_room(&mut self, namespace: &str) -> bool {
-        let own = self.queues.get(namespace).map_or(0, VecDeque::len);
+        let own = self.count_of(namespace);
         let largest = self.queues.values_mut().max_by_key(|queue| queue.len());
         let is_dropped = largest.filter(|queue| queue.len() > own + 1).and_then(VecDeque::pop_back).is_some();
         self.count -= usize::from(is_dropped);
@@ -133,4 +164,14 @@ async fn a_namespace_that_fills_the_channel_loses_its_own_items() {
         received.push(item);
     }
     assert_eq!(received.join(" "), "a1 b1 c1 a2 b2 a3");
+}
+
+#[test]
+fn an_owner_that_is_passed_over_keeps_its_turn() {
+    let mut turns = Turns::default();
+    "a1 a2 b1 b2 b3 c1".split(' ').for_each(|item| turns.push(&item[..1], item));
+    assert_eq!(turns.pop_chosen(|_, items| items.iter().position(|item| *item == "b2")), Some("b2"));
+    assert_eq!(turns.pop_chosen(|_, _| None), None);
+    assert_eq!((turns.count(), turns.count_of("b")), (5, 2));
+    assert_eq!(Vec::from_iter(std::iter::from_fn(|| turns.pop())).join(" "), "a1 c1 b1 a2 b3");
 }

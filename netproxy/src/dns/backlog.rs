@@ -1,7 +1,8 @@
 //! The datagrams that wait for an answer. The clients take turns, which they would not in the buffer of the socket.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
+
+use runtime::turns::Turns;
 
 /// At most 8 MiB. The buffer of a socket holds about 250 queries.
 const QUERIES_MAX: usize = 2048;
@@ -9,35 +10,18 @@ const QUERIES_MAX: usize = 2048;
 const OF_CLIENT_MAX: usize = 512;
 
 #[derive(Default)]
-pub struct Backlog {
-    clients: BTreeMap<IpAddr, VecDeque<(SocketAddr, Vec<u8>)>>,
-    /// The clients in the order of their turns.
-    order: VecDeque<IpAddr>,
-    count: usize,
-}
+pub struct Backlog(Turns<(SocketAddr, Vec<u8>), IpAddr>);
 
 impl Backlog {
     /// Drops the query if its client has more queries than there are free places.
     pub fn push(&mut self, from: SocketAddr, query: &[u8]) {
-        let own = self.clients.get(&from.ip()).map_or(0, VecDeque::len);
-        if own < OF_CLIENT_MAX.min(QUERIES_MAX - self.count) {
-            self.order.extend((own == 0).then_some(from.ip()));
-            self.clients.entry(from.ip()).or_default().push_back((from, query.to_vec()));
-            self.count += 1;
+        if self.0.count_of(&from.ip()) < OF_CLIENT_MAX.min(QUERIES_MAX - self.0.count()) {
+            self.0.push_for(from.ip(), (from, query.to_vec()));
         }
     }
 
     pub fn pop(&mut self) -> Option<(SocketAddr, Vec<u8>)> {
-        let client = self.order.pop_front()?;
-        let queries = self.clients.get_mut(&client)?;
-        let query = queries.pop_front();
-        self.count -= 1;
-        if queries.is_empty() {
-            self.clients.remove(&client);
-        } else {
-            self.order.push_back(client);
-        }
-        query
+        self.0.pop()
     }
 }
 

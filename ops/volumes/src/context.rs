@@ -16,7 +16,7 @@ use runtime::{Client, Recorder, Regarding, Severity};
 use tokio_util::sync::CancellationToken;
 
 use crate::inventory::{StoredObjects, Volume};
-use crate::turns::Turns;
+use crate::locks::VolumeLocks;
 
 /// Tells whether another server has answered this one lately.
 pub type Liveness = Arc<dyn Fn(MemberId) -> bool + Send + Sync>;
@@ -36,7 +36,7 @@ pub struct Context {
     /// A client with the permissions of the administrator, whose writes succeed in every term.
     pub client: Client,
     /// One backup or cleanup at a time writes to the repository of a volume.
-    pub(crate) turns: Turns,
+    pub(crate) locks: VolumeLocks,
     /// The directory with the store.
     pub(crate) server_dir: Arc<Path>,
     keyring: Arc<Keyring>,
@@ -69,9 +69,9 @@ impl Context {
         is_live: Liveness,
         stop: CancellationToken,
     ) -> Self {
-        let (turns, original_password, recorder) = (Turns::default(), Arc::default(), Arc::default());
+        let (locks, original_password, recorder) = (VolumeLocks::default(), Arc::default(), Arc::default());
         let server_dir = server_dir.into();
-        Self { store, api, client, turns, server_dir, keyring, original_password, is_live, recorder, stop }
+        Self { store, api, client, locks, server_dir, keyring, original_password, is_live, recorder, stop }
     }
 
     pub(crate) fn original_password(&self) -> Option<String> {

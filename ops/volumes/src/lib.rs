@@ -11,8 +11,8 @@
 pub mod backups;
 mod context;
 pub mod inventory;
+mod locks;
 pub mod nodes;
 pub mod operations;
-mod turns;
 
 pub use context::{Context, Filters, Liveness, Server};

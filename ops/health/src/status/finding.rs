@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use runtime::turns::Turns;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Health, Name, Severity};
@@ -150,15 +151,11 @@ pub(crate) fn namespace(subject: &str) -> Option<&str> {
 
 /// Takes one item of each namespace in turn, so that a limit lets no namespace hide another one.
 pub(crate) fn in_turns<T>(items: impl IntoIterator<Item = T>, subject: impl Fn(&T) -> &str) -> Vec<T> {
-    let mut counts = BTreeMap::<String, usize>::new();
-    let numbered = items.into_iter().map(|item| {
-        let count = counts.entry(namespace(subject(&item)).unwrap_or_default().to_owned()).or_default();
-        *count += 1;
-        (*count, item)
-    });
-    let mut numbered = Vec::from_iter(numbered);
-    numbered.sort_by_key(|(turn, _)| *turn);
-    numbered.into_iter().map(|(_, item)| item).collect()
+    let mut turns = Turns::<T>::default();
+    for item in items {
+        turns.push_for(namespace(subject(&item)).unwrap_or_default().into(), item);
+    }
+    std::iter::from_fn(|| turns.pop()).collect()
 }
 
 impl Health {

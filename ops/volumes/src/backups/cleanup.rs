@@ -109,7 +109,7 @@ impl Sweep<'_> {
         if self.usage(&self.context.state(), name).is_none() {
             return Ok(());
         }
-        let _turn = self.context.turns.take(vec![name.clone()]).await;
+        let _locked = self.context.locks.take(vec![name.clone()]).await;
         let Some(usage) = self.usage(&self.context.current().await?, name) else { return Ok(()) };
         let usage = self.after_deletion(repository, usage).await?;
         let files = repository.backup_files().await?;

@@ -95,7 +95,7 @@ fn back_up_exactly<'a>(
 ) -> BoxFuture<'a, Result<Outcome, Failure>> {
     Box::pin(async move {
         let Some(first) = group.first() else { return Ok(Outcome::default()) };
-        let _turn = context.turns.take(group.iter().map(|volume| volume.name.clone()).collect()).await;
+        let _locked = context.locks.take(group.iter().map(|volume| volume.name.clone()).collect()).await;
         let node = node_of(&context.current().await?, first, group)?;
         context.check_destination(destination).await?;
         let folder = Destination::new(destination);

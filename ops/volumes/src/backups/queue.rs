@@ -1,10 +1,9 @@
 //! The volumes that are due, and the order in which one server backs them up. Namespaces take turns.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
 use api_objects::ids::VolumeName;
+use runtime::turns::Turns;
 
 /// Backups at a time. Each holds some tens of MiB in the server.
 const RUNNING_MAX: usize = 4;
@@ -32,18 +31,16 @@ pub(super) struct Due {
 /// The caller adds each volume at most once.
 #[derive(Default)]
 pub(super) struct Queue {
-    waiting: BTreeMap<String, VecDeque<Due>>,
-    /// The namespace that had the last turn.
-    last: String,
+    waiting: Turns<Due>,
 }
 
 impl Queue {
     pub(super) fn push(&mut self, due: Due) {
-        self.waiting.entry(due.namespace.clone()).or_default().push_back(due);
+        self.waiting.push_for(due.namespace.as_str().into(), due);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.waiting.count() == 0
     }
 
     /// Takes the next volume that may begin beside the running ones, which come with their age.
@@ -74,19 +71,8 @@ impl Queue {
                 && beside.clone().count() < OF_NODE_MAX
                 && beside.all(|one| one.namespace != due.namespace)
         };
-        let later = self.waiting.range::<str, _>((Excluded(&*self.last), Unbounded));
-        let earlier = self.waiting.range::<str, _>((Unbounded, Included(&*self.last)));
-        let (namespace, index) = later
-            .chain(earlier)
-            .filter(|(namespace, _)| has_room(namespace))
-            .find_map(|(namespace, waiting)| Some((namespace.clone(), waiting.iter().position(fits)?)))?;
-        let waiting = self.waiting.get_mut(&namespace).expect("found above");
-        let due = waiting.remove(index);
-        if waiting.is_empty() {
-            self.waiting.remove(&namespace);
-        }
-        self.last = namespace;
-        due
+        self.waiting
+            .pop_chosen(|namespace, waiting| has_room(namespace).then(|| waiting.iter().position(fits))?)
     }
 }
 
@@ -116,7 +102,7 @@ mod tests {
     fn namespaces_take_turns() {
         let mut queue = queue("a1 a2 a3 b1 c1 c2");
         assert_eq!(names(std::iter::from_fn(|| queue.pop(&[]))), "a1 b1 c1 a2 c2 a3");
-        assert!(queue.waiting.is_empty());
+        assert!(queue.is_empty());
     }
 
     #[test]

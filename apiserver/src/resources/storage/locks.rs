@@ -1,4 +1,4 @@
-//! Turns: writers whose preconditions failed queue up instead of conflicting
+//! Writers whose preconditions failed queue up instead of conflicting
 //! again.
 //!
 //! A turn guarantees nothing about the data; preconditions do that. It only saves
@@ -13,14 +13,14 @@ const SWEEP_AT: usize = 64;
 
 /// One queue for each name.
 #[derive(Default)]
-pub(crate) struct Turns {
+pub(crate) struct WriterLocks {
     queues: Mutex<HashMap<String, Weak<AsyncMutex<()>>>>,
 }
 
 /// The turn of one writer. Dropping it lets the next writer in.
 pub(crate) type Turn = OwnedMutexGuard<()>;
 
-impl Turns {
+impl WriterLocks {
     /// Waits for a turn in the queue of this name.
     pub(crate) async fn take(&self, name: &str) -> Turn {
         self.queue(name).lock_owned().await
@@ -46,7 +46,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_queue_admits_one_writer_at_a_time() {
-        let turns = Turns::default();
+        let turns = WriterLocks::default();
         let first = turns.take("a").await;
         let _other = turns.take("b").await;
         let mut waiting = Box::pin(turns.take("a"));
@@ -57,7 +57,7 @@ mod tests {
 
     #[tokio::test]
     async fn empty_queues_are_removed() {
-        let turns = Turns::default();
+        let turns = WriterLocks::default();
         for name in 0..SWEEP_AT * 3 {
             drop(turns.take(&name.to_string()).await);
         }

@@ -1,4 +1,4 @@
-//! Lets the tasks of one server take turns at volumes.
+//! Lets only one task of a server work on a volume at a time.
 
 use std::collections::BTreeSet;
 
@@ -7,17 +7,17 @@ use tokio::sync::watch;
 
 /// The names of the volumes that a task works on.
 #[derive(Clone, Default)]
-pub(crate) struct Turns(watch::Sender<BTreeSet<VolumeName>>);
+pub(crate) struct VolumeLocks(watch::Sender<BTreeSet<VolumeName>>);
 
 /// Other tasks wait for these volumes until it is dropped.
-pub(crate) struct Turn {
-    turns: Turns,
+pub(crate) struct Locked {
+    locks: VolumeLocks,
     volumes: Vec<VolumeName>,
 }
 
-impl Turns {
+impl VolumeLocks {
     /// Takes all volumes at once, so that two tasks never wait for each other.
-    pub(crate) async fn take(&self, volumes: Vec<VolumeName>) -> Turn {
+    pub(crate) async fn take(&self, volumes: Vec<VolumeName>) -> Locked {
         let mut changes = self.0.subscribe();
         let take = |taken: &mut BTreeSet<VolumeName>| {
             let is_free = !volumes.iter().any(|volume| taken.contains(volume));
@@ -27,13 +27,13 @@ impl Turns {
         while !self.0.send_if_modified(take) {
             changes.changed().await.expect("the sender is borrowed");
         }
-        Turn { turns: self.clone(), volumes }
+        Locked { locks: self.clone(), volumes }
     }
 }
 
-impl Drop for Turn {
+impl Drop for Locked {
     fn drop(&mut self) {
-        self.turns.0.send_modify(|taken| taken.retain(|volume| !self.volumes.contains(volume)));
+        self.locks.0.send_modify(|taken| taken.retain(|volume| !self.volumes.contains(volume)));
     }
 }
 
@@ -45,8 +45,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_task_that_waits_holds_none_of_its_volumes() {
-        let turns = Turns::default();
-        let take = |names: &str| Box::pin(turns.take(names.chars().map(VolumeName::new).collect()));
+        let locks = VolumeLocks::default();
+        let take = |names: &str| Box::pin(locks.take(names.chars().map(VolumeName::new).collect()));
         let first = take("ab").await;
         let mut waiting = take("bc");
         assert!((&mut waiting).now_or_never().is_none());
