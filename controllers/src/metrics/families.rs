@@ -105,13 +105,8 @@ impl Counted {
         }
         out.family(name, "histogram", self.help);
         for (labels, series) in &self.series {
-            let comma = if labels.is_empty() { "" } else { "," };
-            let bounds = self.bounds.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
-            for (bound, count) in bounds.zip(series.buckets.iter().chain([&series.count])) {
-                out.sample(&format!("{name}_bucket"), &format!("{labels}{comma}le=\"{bound}\""), count);
-            }
-            out.sample(&format!("{name}_sum"), labels, series.sum);
-            out.sample(&format!("{name}_count"), labels, series.count);
+            let buckets = self.bounds.iter().copied().zip(series.buckets.iter().copied());
+            out.histogram(name, labels, buckets, series.sum, series.count);
         }
     }
 }

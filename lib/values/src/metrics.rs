@@ -1,6 +1,9 @@
 //! Histograms that are counted with atomic operations, and the text format of Prometheus.
 //!
 //! The bounds of upstream's histograms are here, because several components have histograms with the same ones.
+//!
+//! The crate prometheus-client is not used. It writes another format, in which the names of counters and the texts of bounds differ
+//! from upstream's, and dashboards select series by both.
 
 use std::fmt::{Display, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,6 +43,27 @@ impl Text {
     pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
         self.family(name, "gauge", help);
         self.sample(name, "", value);
+    }
+
+    /// Adds one series of a histogram, unless nothing was counted. A bucket is an upper bound with the number of values up to it.
+    pub fn histogram(
+        &mut self,
+        name: &str,
+        labels: &str,
+        buckets: impl IntoIterator<Item = (f64, u64)>,
+        sum: f64,
+        count: u64,
+    ) {
+        if count == 0 {
+            return;
+        }
+        let comma = if labels.is_empty() { "" } else { "," };
+        for (bound, below) in buckets {
+            self.push(format_args!("{name}_bucket{{{labels}{comma}le=\"{}\"}} {below}\n", number(bound)));
+        }
+        self.push(format_args!("{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}\n"));
+        self.sample(&format!("{name}_sum"), labels, sum);
+        self.sample(&format!("{name}_count"), labels, count);
     }
 
     /// The page.
@@ -101,30 +125,23 @@ impl Histogram {
     /// Adds the values to a page, unless nothing was counted.
     pub fn write(&self, name: &str, labels: &str, out: &mut Text) {
         let counts: Vec<u64> = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
-        let total: u64 = counts.iter().sum();
-        if total == 0 {
-            return;
-        }
-        let comma = if labels.is_empty() { "" } else { "," };
-        let mut below = 0;
-        for (bound, count) in self.bounds.iter().zip(&counts) {
-            below += count;
-            out.sample(
-                &format!("{name}_bucket"),
-                &format!("{labels}{comma}le=\"{}\"", number(*bound)),
-                below,
-            );
-        }
-        out.sample(&format!("{name}_bucket"), &format!("{labels}{comma}le=\"+Inf\""), total);
         let sum = Duration::from_nanos(self.nanoseconds.load(Ordering::Relaxed));
-        out.sample(&format!("{name}_sum"), labels, sum.as_secs_f64());
-        out.sample(&format!("{name}_count"), labels, total);
+        let buckets = self.bounds.iter().copied().zip(cumulative(&counts));
+        out.histogram(name, labels, buckets, sum.as_secs_f64(), counts.iter().sum());
     }
+}
+
+/// Turns the number of values in each bucket into the number up to its bound.
+pub fn cumulative(counts: &[u64]) -> impl Iterator<Item = u64> {
+    counts.iter().scan(0, |below, count| {
+        *below += count;
+        Some(*below)
+    })
 }
 
 /// A number as Go prints it, because queries select buckets by the text of their bound.
 fn number(value: f64) -> String {
-    if value >= 1e-4 {
+    if !(f64::MIN_POSITIVE..1e-4).contains(&value) {
         return value.to_string();
     }
     let text = format!("{value:e}");

@@ -117,16 +117,8 @@ fn seconds(nanoseconds: u64) -> f64 {
 
 /// Writes a histogram unless it is empty.
 fn histogram(name: &str, labels: &str, of: &Histogram, unit: fn(u64) -> f64, out: &mut Text) {
-    let count = of.count();
-    if count == 0 {
-        return;
-    }
-    for (bound, count) in of.cumulative() {
-        out.sample(&format!("{name}_bucket"), &format!("{labels},le=\"{}\"", unit(bound)), count);
-    }
-    out.sample(&format!("{name}_bucket"), &format!("{labels},le=\"+Inf\""), count);
-    out.sample(&format!("{name}_sum"), labels, unit(of.sum()));
-    out.sample(&format!("{name}_count"), labels, count);
+    let buckets = of.cumulative().map(|(bound, below)| (unit(bound), below));
+    out.histogram(name, labels, buckets, unit(of.sum()), of.count());
 }
 
 fn seats(flow: &FlowControl, out: &mut Text) {

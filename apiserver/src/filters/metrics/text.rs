@@ -8,7 +8,7 @@ use raft_store::Store;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use values::metrics::Text;
+use values::metrics::{Text, cumulative};
 
 /// The parts of an API server that have metrics.
 pub(crate) struct Sources<'a> {
@@ -113,21 +113,9 @@ fn ended_early(rows: &BTreeMap<String, Row>, out: &mut Text) {
 
 /// Writes a histogram with the buckets for `bounds`, which are the last ones of [`BUCKETS_MS`].
 fn histogram(name: &str, labels: &str, times: &DurationHistogram, bounds: &[u64], out: &mut Text) {
-    let total: u64 = times.buckets.iter().sum();
-    if total == 0 {
-        return;
-    }
-    let (mut below, skipped) = (0, BUCKETS_MS.len() - bounds.len());
-    for (at, (bound, count)) in BUCKETS_MS.iter().zip(&times.buckets).enumerate() {
-        below += count;
-        if at >= skipped {
-            let bound = Duration::from_millis(*bound).as_secs_f64();
-            out.sample(&format!("{name}_bucket"), &format!("{labels},le=\"{bound}\""), below);
-        }
-    }
-    out.sample(&format!("{name}_bucket"), &format!("{labels},le=\"+Inf\""), total);
-    out.sample(&format!("{name}_sum"), labels, times.sum.as_secs_f64());
-    out.sample(&format!("{name}_count"), labels, total);
+    let seconds = BUCKETS_MS.iter().map(|bound| Duration::from_millis(*bound).as_secs_f64());
+    let buckets = seconds.zip(cumulative(&times.buckets)).skip(BUCKETS_MS.len() - bounds.len());
+    out.histogram(name, labels, buckets, times.sum.as_secs_f64(), times.buckets.iter().sum());
 }
 
 fn store(store: &Store, catalog: &Catalog, out: &mut Text) {
