@@ -10,7 +10,7 @@ use json_tree::Value;
 
 use crate::images::reference;
 
-const BLOCK: u64 = 512;
+const BLOCK: usize = 512;
 /// Largest list of images in an archive, in bytes. An image takes about 1 KiB.
 const LIST_MAX: u64 = 16 << 20;
 
@@ -32,34 +32,51 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
 }
 
 /// Copies a tar archive, and returns the names that containerd gives to its images.
-pub fn copy(mut archive: impl Read, to: &mut impl Write) -> io::Result<BTreeSet<String>> {
+pub fn copy(archive: impl Read, to: &mut impl Write) -> io::Result<BTreeSet<String>> {
     let (mut index, mut manifest) = (Value::Null, Value::Null);
-    loop {
-        let mut header = [0; BLOCK as usize];
-        archive.read_exact(&mut header)?;
-        if header[0] == 0 {
-            // The receiver may have stopped reading at the first of the two empty blocks.
-            let _ = to.write_all(&[0; 2 * BLOCK as usize]);
-            break;
-        }
-        let size = size(&header[124..136]).ok_or_else(|| io::Error::other("it is not a tar archive"))?;
-        to.write_all(&header)?;
-        let mut content = archive.by_ref().take(size.next_multiple_of(BLOCK));
-        let name = header[..100].split(|byte| *byte == 0).next().unwrap_or_default();
-        let list = match name.strip_prefix(b"./").unwrap_or(name) {
-            b"index.json" => Some(&mut index),
-            b"manifest.json" => Some(&mut manifest),
-            _ => None,
+    // The library would read extended headers of any size into memory, and the names of the lists need none.
+    for entry in tar::Archive::new(Passing { from: archive, to: &mut *to }).entries()?.raw(true) {
+        let mut entry = entry.map_err(|error| match error.kind() {
+            // The library's message repeats the bytes of the header.
+            ErrorKind::Other => io::Error::other("it is not a tar archive"),
+            _ => error,
+        })?;
+        let name = entry.path_bytes().into_owned();
+        let list = match name.strip_prefix(b"./").unwrap_or(&name) {
+            b"index.json" => &mut index,
+            b"manifest.json" => &mut manifest,
+            _ => continue,
         };
-        if let Some(list) = list.filter(|_| size <= LIST_MAX) {
+        if entry.size() <= LIST_MAX {
             let mut text = Vec::new();
-            content.by_ref().take(size).read_to_end(&mut text)?;
-            to.write_all(&text)?;
+            entry.read_to_end(&mut text)?;
             *list = serde_json::from_slice(&text).unwrap_or_default();
         }
-        io::copy(&mut content, to)?;
     }
+    // The library stops at the first of the two empty blocks, and so may the receiver.
+    let _ = to.write_all(&[0; BLOCK]);
     Ok(names(&index, &manifest))
+}
+
+/// Passes on all that is read.
+struct Passing<From, To> {
+    from: From,
+    to: To,
+}
+
+impl<From: Read, To: Write> Read for Passing<From, To> {
+    /// The library would take the end of the file for that of the archive. The kind `Other` is left to its own errors.
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.from.read(buffer).map_err(|error| match error.kind() {
+            ErrorKind::Other => io::Error::new(ErrorKind::InvalidData, error),
+            _ => error,
+        })?;
+        if count == 0 && !buffer.is_empty() {
+            return Err(io::Error::new(ErrorKind::UnexpectedEof, "it is cut off"));
+        }
+        self.to.write_all(&buffer[..count])?;
+        Ok(count)
+    }
 }
 
 /// containerd prefers the index of an OCI layout to the manifest of `docker save`.
@@ -74,16 +91,6 @@ fn names(index: &Value, manifest: &Value) -> BTreeSet<String> {
     }
     let tags = manifest.as_array().into_iter().flatten().filter_map(|image| image["RepoTags"].as_array());
     tags.flatten().filter_map(Value::as_str).map(reference::listed).collect()
-}
-
-/// Reads the size in a header: octal text, or a binary number after a marker.
-fn size(field: &[u8]) -> Option<u64> {
-    match field {
-        [0x80, 0, 0, 0, number @ ..] if number.first() == Some(&0) => {
-            Some(u64::from_be_bytes(number.try_into().ok()?))
-        }
-        text => u64::from_str_radix(std::str::from_utf8(text).ok()?.trim_matches([' ', '\0']), 8).ok(),
-    }
 }
 
 /// The output of a program that decompresses a file.
@@ -137,14 +144,26 @@ mod tests {
     }
 
     #[test]
-    fn damaged_archives_are_errors() {
-        assert_eq!(size(b"00000001000\0"), Some(512));
-        assert_eq!(size(&[0x80, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0]), Some(8 << 30));
-        let mut cut = [b'0'; 512];
-        cut[124..136].copy_from_slice(b"00000001000\0");
-        for archive in [&[][..], &[0xff; 512], &cut] {
-            assert!(copy(archive, &mut io::sink()).is_err());
+    fn whole_archives_are_copied_and_damaged_ones_are_errors() {
+        let mut builder = tar::Builder::new(Vec::new());
+        for (name, content) in
+            [(&*"layer".repeat(30), "x"), ("./manifest.json", r#"[{"RepoTags": ["r.example/a:1"]}]"#)]
+        {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            builder.append_data(&mut header, name, content.as_bytes()).unwrap();
         }
+        let whole = builder.into_inner().unwrap();
+        let mut copied = Vec::new();
+        assert_eq!(Vec::from_iter(copy(&whole[..], &mut copied).unwrap()), ["r.example/a:1"]);
+        assert_eq!(copied, whole);
+        for size in (0..whole.len() - BLOCK).step_by(BLOCK / 2) {
+            assert_eq!(copy(&whole[..size], &mut io::sink()).unwrap_err().to_string(), "it is cut off");
+        }
+        assert_eq!(
+            copy(&[b'x'; BLOCK][..], &mut io::sink()).unwrap_err().to_string(),
+            "it is not a tar archive"
+        );
     }
 
     #[test]
