@@ -407,7 +407,7 @@ async fn only_hosts_outside_the_cluster_are_reached_through_the_proxy() {
         ("192.0.2.8", false),
         ("a.worker", false),
     ] {
-        assert_eq!(apiserver::proxy::is_direct(host, 443), is_direct, "{host}");
+        assert_eq!(dialer::proxy::is_direct(host, 443), is_direct, "{host}");
     }
     server.stop().await;
 }

@@ -23,11 +23,8 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &Prepared, stop: &Cancell
     let sources = sources
         .inspect_err(|error| tracing::warn!(%error, "this server will not ask registries for shared images"));
     let name = node.map_or("localhost", |node| &node.name);
-    let proxies = Proxies {
-        http: proxy::variable("HTTP_PROXY"),
-        https: proxy::variable("HTTPS_PROXY"),
-        exceptions: proxy::exceptions_of_runtime(cluster, name, config.advertise.ip()),
-    };
+    let proxies =
+        Proxies::of_environment().except(proxy::exceptions_of_runtime(cluster, name, config.advertise.ip()));
     let client = runtime::Client::new(client::local(api, super::administrator(), "kontiki-images", None));
     let server =
         Cluster { store: keys.store.clone(), keyring: keys.keyring.clone(), api: api.clone(), client };

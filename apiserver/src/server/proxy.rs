@@ -1,15 +1,16 @@
 //! Sends the server's requests to token issuers and webhooks through an HTTP proxy, unless they stay in the cluster.
 
-use crate::remote::proxy::{Cluster, Routes};
+use crate::remote::proxy::OF_SERVER;
 use crate::resources::storage::objects::Objects;
 use crate::server::ApiServer;
 use crate::state::State;
+use dialer::proxy::{Cluster, Exceptions};
 use kinds::tree::{list_at, str_at};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-pub use crate::remote::proxy::{LOCAL, Proxy, Route, is_direct, variable};
+pub use crate::remote::proxy::{Proxy, Route};
 
 /// How long a list of the nodes is used. It is made only when a connection is opened that may need the proxy.
 const LIST_AGE_MAX: Duration = Duration::from_secs(5);
@@ -25,7 +26,8 @@ pub fn set(server: &ApiServer, proxy: Option<Proxy>, exceptions: String) {
         let list = || Arc::new(state.upgrade().map(|state| cluster(&state)).unwrap_or_default());
         known.get_or_insert_with(|| (Instant::now(), list())).1.clone()
     };
-    Routes { proxy, exceptions, cluster: Box::new(cluster) }.install();
+    Exceptions { listed: exceptions, cluster: Box::new(cluster) }.install();
+    OF_SERVER.store(proxy.map(Arc::new));
 }
 
 fn cluster(state: &State) -> Cluster {

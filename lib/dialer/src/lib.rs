@@ -1,8 +1,9 @@
 //! What all outgoing connections share with those of Go's clients, against which the other servers were tested: the choice
-//! among the addresses of a name, the spelling of HTTP/1.1, and the end of TLS. The crate knows neither proxies nor
-//! credentials.
+//! among the addresses of a name, whether a proxy is used, the spelling of HTTP/1.1, and the end of TLS.
 //!
 //! Upstream: `net`, `net/http`, `crypto/tls`.
+
+pub mod proxy;
 
 use std::io;
 use std::net::SocketAddr;

@@ -19,7 +19,7 @@ use crate::ledger::Entry;
 use crate::order::{self, OrderError};
 use crate::plan::{self, SecretView};
 use crate::state::{State, read_secret};
-use crate::transport::{HttpProxy, Transport, causes};
+use crate::transport::{Transport, causes};
 
 /// The ledger and the Secret with the challenges have one writer.
 const WORKERS: usize = 1;
@@ -31,21 +31,20 @@ const RETRY: Duration = Duration::from_secs(60);
 const WRITES_MAX: usize = 10;
 
 /// Runs the controller until `stop`. It must run only once in a cluster.
-pub fn control(client: Client, proxy: Option<HttpProxy>, stop: CancellationToken) -> BoxFuture<'static, ()> {
-    Box::pin(stop.clone().run_until_cancelled_owned(run(client, proxy, stop)).map(drop))
+pub fn control(client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(stop.clone().run_until_cancelled_owned(run(client, stop)).map(drop))
 }
 
-async fn run(client: Client, proxy: Option<HttpProxy>, stop: CancellationToken) {
+async fn run(client: Client, stop: CancellationToken) {
     let (mut caches, queue) = (Caches::new(client.clone()), Queue::with_retry_max(RETRY));
     let inputs = Inputs::follow(&mut caches, &queue).await;
     let recorder = Recorder::start(client.clone(), "acme", Style::Count, stop.clone());
-    let controller = Controller { client, proxy, recorder, inputs, outage: Mutex::default() };
+    let controller = Controller { client, recorder, inputs, outage: Mutex::default() };
     runtime::shell::run(Arc::new(controller), queue, WORKERS, Vec::new(), stop).await;
 }
 
 struct Controller {
     client: Client,
-    proxy: Option<HttpProxy>,
     recorder: Recorder,
     inputs: Inputs,
     outage: Mutex<Option<Outage>>,
@@ -160,7 +159,7 @@ impl Controller {
         {
             return Err(outage.why);
         }
-        let transport = Transport::new(authority.roots.as_deref(), self.proxy.as_ref())?;
+        let transport = Transport::new(authority.roots.as_deref())?;
         let error = match order::account(&transport, &authority.directory, &mut state.account).await {
             Ok(account) => return Ok((account, transport)),
             Err(error) => error,

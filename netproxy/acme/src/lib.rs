@@ -24,4 +24,3 @@ mod state;
 mod transport;
 
 pub use control::control;
-pub use transport::HttpProxy;

@@ -18,15 +18,6 @@ const REQUEST_MAX: Duration = Duration::from_secs(30);
 /// A chain with 100 long names has 40 KB.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
-/// The proxy through which the authority is reached.
-#[derive(Clone)]
-pub struct HttpProxy {
-    /// As in `HTTPS_PROXY`.
-    pub url: String,
-    /// Whether a host with its port is reached without it. The library does not read `NO_PROXY` as Go does.
-    pub is_direct: fn(&str, u16) -> bool,
-}
-
 /// The connections of one order.
 #[derive(Clone)]
 pub struct Transport {
@@ -35,8 +26,8 @@ pub struct Transport {
 }
 
 impl Transport {
-    pub fn new(roots: Option<&str>, proxy: Option<&HttpProxy>) -> Result<Self, String> {
-        let mut builder = reqwest::Client::builder().https_only(true).timeout(REQUEST_MAX).no_proxy();
+    pub fn new(roots: Option<&str>) -> Result<Self, String> {
+        let mut builder = reqwest::Client::builder().https_only(true).timeout(REQUEST_MAX);
         if let Some(roots) = roots {
             let roots = reqwest::Certificate::from_pem_bundle(roots.as_bytes())
                 .ok()
@@ -45,14 +36,10 @@ impl Transport {
                 "the ConfigMap kube-system/acme-authority needs certificates in PEM in its key ca.crt",
             )?);
         }
-        if let Some(HttpProxy { url, is_direct }) = proxy.cloned() {
-            // The error could show the password in the URL.
-            reqwest::Proxy::https(&url).map_err(|_| "HTTPS_PROXY of the leader is not a URL")?;
-            builder = builder.proxy(reqwest::Proxy::custom(move |target| {
-                let port = target.port_or_known_default().unwrap_or_default();
-                (!is_direct(target.host_str().unwrap_or_default(), port)).then(|| url.clone())
-            }));
-        }
+        let builder = dialer::proxy::Proxies::of_environment()
+            .only_https()
+            .apply(builder)
+            .map_err(|error| error.to_string())?;
         Ok(Self { client: builder.build().map_err(|error| causes(&error))?, retry: Arc::default() })
     }
 

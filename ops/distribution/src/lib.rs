@@ -27,5 +27,6 @@ mod returning;
 mod saving;
 
 pub use cluster::Cluster;
+pub use dialer::proxy::Proxies;
 pub use endpoints::Distribution;
-pub use registry::{Proxies, Resolver};
+pub use registry::Resolver;

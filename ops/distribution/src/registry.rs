@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use api_objects::images::manifest;
+use dialer::proxy::Proxies;
 use http::{Method, StatusCode, header};
 use nodeagent::{ImageName, ImageSources, ManifestSource, PullLogin, RegistryLogin, RegistryTls};
 use reqwest::{Client, RequestBuilder, Response, Url};
@@ -23,17 +24,6 @@ const CONNECT_MAX: Duration = Duration::from_secs(3);
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 /// Number of redirects that a request for a manifest follows.
 const REDIRECTS_MAX: usize = 5;
-
-/// The proxies of the server's environment.
-#[derive(Clone, Debug, Default)]
-pub struct Proxies {
-    /// `HTTP_PROXY`.
-    pub http: Option<String>,
-    /// `HTTPS_PROXY`.
-    pub https: Option<String>,
-    /// The hosts that are reached without them, as in `NO_PROXY`.
-    pub exceptions: String,
-}
 
 /// Asks registries with the mirrors, certificates and logins of the server's host.
 pub struct Resolver {
@@ -201,7 +191,7 @@ impl Resolver {
     }
 
     fn builder(&self, tls: &RegistryTls, reach: Reach) -> Result<reqwest::ClientBuilder, Failure> {
-        let builder = Client::builder().no_proxy().connect_timeout(CONNECT_MAX).pool_max_idle_per_host(0);
+        let builder = Client::builder().connect_timeout(CONNECT_MAX).pool_max_idle_per_host(0);
         let builder = builder.redirect(reqwest::redirect::Policy::none());
         let mut builder =
             builder.user_agent("kontiki").tls_danger_accept_invalid_certs(tls.skips_verification);
@@ -209,12 +199,8 @@ impl Resolver {
             let pem = [std::fs::read(chain)?, std::fs::read(key)?].join(&b'\n');
             builder = builder.identity(reqwest::Identity::from_pem(&pem)?);
         }
-        let Proxies { http, https, exceptions } = &self.proxies;
-        for proxy in http.iter().map(reqwest::Proxy::http).chain(https.iter().map(reqwest::Proxy::https)) {
-            builder = builder.proxy(proxy?.no_proxy(reqwest::NoProxy::from_string(exceptions)));
-        }
-        let proxies = http.iter().chain(https).filter_map(|proxy| addresses::proxy_host(proxy)).collect();
-        Ok(builder.dns_resolver(Within { reach, proxies }))
+        let proxies = self.proxies.urls().filter_map(addresses::proxy_host).collect();
+        Ok(self.proxies.apply(builder)?.dns_resolver(Within { reach, proxies }))
     }
 }
 

@@ -1,7 +1,8 @@
 //! The ways to a host: directly, or through a proxy that speaks HTTP or SOCKS5.
 
-use super::{for_host, is_direct, variable};
+use super::for_host;
 use crate::remote::{USER_AGENT, credential, host_roots, url};
+use dialer::proxy::{HTTPS_PROXY, is_direct, variable};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::proxy::SocksV5;
@@ -63,7 +64,7 @@ enum Protocol {
 impl Route {
     /// Prefers the proxy in `HTTPS_PROXY`. As in Go, a value that is not a URL has no effect.
     pub fn of_environment() -> Self {
-        let proxy = variable("HTTPS_PROXY").and_then(|url| url.parse().ok());
+        let proxy = variable(HTTPS_PROXY).and_then(|url| url.parse().ok());
         proxy.map_or(Self::Direct, |proxy| Self::Preferring(proxy, Arc::default()))
     }
 

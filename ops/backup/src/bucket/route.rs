@@ -1,6 +1,7 @@
 //! The client library sends every request through the proxy of the environment. This module keeps those direct that stay
 //! on the host or in the cluster.
 
+use dialer::proxy::{HTTP_PROXY, HTTPS_PROXY, is_direct};
 use futures::future::BoxFuture;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
@@ -8,7 +9,7 @@ use object_store::client::{
 use object_store::{ClientConfigKey, ClientOptions};
 
 /// The variables that the library reads, in upper or lower case.
-const VARIABLES: [&str; 3] = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
+const VARIABLES: [&str; 3] = [HTTPS_PROXY, HTTP_PROXY, "ALL_PROXY"];
 
 #[derive(Debug)]
 pub(super) struct Connector;
@@ -45,7 +46,7 @@ impl HttpService for Clients {
     {
         let url = request.uri();
         let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("http") { 80 } else { 443 });
-        let is_direct = apiserver::proxy::is_direct(url.host().unwrap_or_default(), port);
-        Box::pin(if is_direct { &self.direct } else { &self.other }.execute(request))
+        let client = if is_direct(url.host().unwrap_or_default(), port) { &self.direct } else { &self.other };
+        Box::pin(client.execute(request))
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use apiserver::receivers::{Address, Format, Receiver};
 use base64::Engine as _;
+use dialer::proxy::Proxies;
 use json_tree::Value;
 use netproxy::views::{items, text};
 use reqwest::Url;
@@ -13,7 +14,6 @@ use runtime::Client;
 
 use super::forms::Encoded;
 use kontiki_cluster::config::cluster::ClusterSettings;
-use kontiki_cluster::config::proxy::variable;
 
 const REQUEST_MAX: Duration = Duration::from_secs(10);
 const ALERTS: &str = "/api/v2/alerts";
@@ -134,27 +134,21 @@ impl Destination {
             let follows = follows(attempt.status().as_u16(), attempt.previous(), attempt.url(), has_message);
             if follows { attempt.follow() } else { attempt.stop() }
         });
-        let builder = reqwest::Client::builder().redirect(redirects).referer(false).no_proxy();
+        let builder = reqwest::Client::builder().redirect(redirects).referer(false);
         let mut builder =
             builder.timeout(REQUEST_MAX).user_agent(format!("kontiki/{}", kontiki_cluster::skew::VERSION));
-        let is_plain = self.url.scheme() == "http";
-        let name = if is_plain { "HTTP_PROXY" } else { "HTTPS_PROXY" };
-        let proxy = variable(name);
+        let proxies = Proxies::of_environment().only_for(&self.url);
         if let Some(roots) = &self.roots {
             let roots = reqwest::Certificate::from_pem_bundle(roots.as_bytes())
                 .ok()
                 .filter(|roots| !roots.is_empty());
             builder = builder
                 .tls_certs_only(roots.ok_or("the key ca.crt of the Secret needs certificates in PEM")?);
-        } else if is_plain && proxy.is_none() {
+        } else if self.url.scheme() == "http" && proxies.urls().next().is_none() {
             // A host without any CA can still send this request.
             builder = builder.tls_certs_only([]);
         }
-        if let Some(url) = proxy.filter(|_| !apiserver::proxy::is_direct(self.host(), self.port())) {
-            builder = builder
-                .proxy(reqwest::Proxy::all(url).map_err(|_| format!("{name} of the server is not a URL"))?);
-        }
-        Ok(builder)
+        proxies.apply(builder).map_err(|error| error.to_string())
     }
 
     /// The endpoints, if the host is a Service. A server's host does not use the DNS of the cluster.
