@@ -44,6 +44,7 @@ pub use kinds::coordination::until_renewal;
 pub use remote::{Client, Kubelet, WebhookCredentials, tunnel};
 pub use resources::manifests::{Support, documents, has_resource, support};
 pub use resources::settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME, check_setting, receivers};
+pub use resources::status::failure as failure_status;
 pub use schema::selectors::names as label_names;
 pub use server::{ApiServer, Census, Endpoints, ServeError, proxy};
 pub use state::config::{

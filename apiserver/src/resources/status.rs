@@ -439,24 +439,16 @@ impl ApiError {
         if let Self::Refused(status) = self {
             return (**status).clone();
         }
-        let mut metadata = Map::new();
+        let mut status = failure(
+            self.code(),
+            self.reason(),
+            &self.message(),
+            self.details().map(|details| details.tree()),
+        );
         if let Self::Expired { resume: Some(resume), .. } = self {
-            metadata.insert("continue".into(), json!(resume));
+            status["metadata"]["continue"] = json!(resume);
         }
-        let mut status = Map::new();
-        status.insert("kind".into(), json!("Status"));
-        status.insert("apiVersion".into(), json!("v1"));
-        status.insert("metadata".into(), Tree::Object(metadata));
-        status.insert("status".into(), json!("Failure"));
-        status.insert("message".into(), json!(self.message()));
-        if !self.reason().is_empty() {
-            status.insert("reason".into(), json!(self.reason()));
-        }
-        if let Some(details) = self.details() {
-            status.insert("details".into(), details.tree());
-        }
-        status.insert("code".into(), json!(self.code()));
-        Tree::Object(status)
+        status
     }
 }
 
@@ -491,6 +483,19 @@ impl Cause {
         }
         Tree::Object(map)
     }
+}
+
+/// The Status of a failed request, with its fields in upstream's order. An empty reason is left out.
+pub fn failure(code: u16, reason: &str, message: &str, details: Option<Tree>) -> Tree {
+    let mut status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "message": message});
+    if !reason.is_empty() {
+        status["reason"] = json!(reason);
+    }
+    if let Some(details) = details {
+        status["details"] = details;
+    }
+    status["code"] = json!(code);
+    status
 }
 
 /// The Status of a successful request without an object.

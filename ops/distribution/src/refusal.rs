@@ -2,7 +2,6 @@
 
 use axum::body::Body;
 use http::{Response, StatusCode, header};
-use json_tree::json;
 
 /// A request that has failed. The message says why, and what the user can do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,15 +25,7 @@ impl Refusal {
 
     pub(crate) fn response(&self) -> Response<Body> {
         let reason = self.status.canonical_reason().unwrap_or_default().replace(' ', "");
-        let status = json!({
-            "apiVersion": "v1",
-            "kind": "Status",
-            "metadata": {},
-            "status": "Failure",
-            "code": self.status.as_u16(),
-            "reason": reason,
-            "message": self.message,
-        });
+        let status = apiserver::failure_status(self.status.as_u16(), &reason, &self.message, None);
         let mut response = json(&status);
         *response.status_mut() = self.status;
         response

@@ -5,7 +5,7 @@
 use crate::handlers::admission::form::{self, Form, UnknownFields};
 use crate::handlers::admission::json_patch;
 use crate::remote::decode_review;
-use crate::resources::status::ApiError;
+use crate::resources::status::{self, ApiError};
 use crate::state::reviewers::Write;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -119,20 +119,14 @@ fn read_patch(response: &Tree, is_strict: bool, may_patch: bool) -> Result<Optio
 impl AdmissionResponse {
     /// The error for a refused write: the Status of the webhook with at least code 400, and a message that names it.
     pub(super) fn refusal(&self, hook: &str) -> ApiError {
-        let mut status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure"});
         let text = |name: &str| tree::str_at(&self.status, name);
         let denied = format!("admission webhook {} denied the request", quote(hook));
-        status["message"] = json!(match (text("message"), text("reason")) {
+        let message = match (text("message"), text("reason")) {
             ("", "") => format!("{denied} without explanation"),
             ("", why) | (why, _) => format!("{denied}: {why}"),
-        });
-        for name in ["reason", "details"] {
-            if let Some(value) = tree::at(&self.status, name).filter(|value| **value != json!("")) {
-                status[name] = value.clone();
-            }
-        }
-        status["code"] = json!(self.code());
-        ApiError::Refused(Box::new(status))
+        };
+        let details = tree::at(&self.status, "details").filter(|details| **details != json!("")).cloned();
+        ApiError::Refused(Box::new(status::failure(self.code(), text("reason"), &message, details)))
     }
 
     /// The code of the response to a refused write.
