@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_objects::node_affinity::NAME_FIELD;
+use api_objects::unschedulable::{INSUFFICIENT, NODE_AFFINITY};
 
 use super::meter::{self, Meter};
 use super::node_state::{HostPort, NodeState, host_ports};
@@ -136,13 +137,7 @@ pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> 
         .or_else(|| {
             check(Plugin::NodeAffinity, is_excluded, "node(s) didn't match scheduler-enforced node affinity")
         })
-        .or_else(|| {
-            check(
-                Plugin::NodeAffinity,
-                !node_matches(pod, node),
-                "node(s) didn't match Pod's node affinity/selector",
-            )
-        })
+        .or_else(|| check(Plugin::NodeAffinity, !node_matches(pod, node), NODE_AFFINITY))
         .or_else(|| {
             check(Plugin::NodePorts, collides, "node(s) didn't have free ports for the requested pod ports")
         })
@@ -175,7 +170,7 @@ fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<Rejection> {
             && requested > allocatable - state.requested.get(name)
             && !incoming.profile.ignores(name)
         {
-            reasons.push(format!("Insufficient {name}"));
+            reasons.push(format!("{INSUFFICIENT} {name}"));
             unresolvable |= requested > allocatable;
         }
     }

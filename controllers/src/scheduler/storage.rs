@@ -15,6 +15,7 @@ use api_objects::directories::{self, PROVISIONER, annotation};
 use api_objects::node_affinity::NodeSelector;
 use api_objects::provisioning::{SELECTED_NODE, refusal, volume_name};
 use api_objects::tree::{at, list_at, str_at, strings_at};
+use api_objects::unschedulable::VOLUME_AFFINITY;
 use json_tree::Value;
 use runtime::{Key, LabelSelector, View as _};
 use values::quantity;
@@ -423,7 +424,7 @@ impl<'a> Claims<'a> {
             return Some("node(s) unavailable due to a locked volume");
         }
         if !self.bound.iter().all(|volume| volume.usable(node)) {
-            return Some("node(s) didn't match PersistentVolume's node affinity");
+            return Some(VOLUME_AFFINITY);
         }
         let Some(choices) = self.choose(node) else {
             return Some("node(s) didn't find available persistent volumes to bind");

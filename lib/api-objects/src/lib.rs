@@ -16,5 +16,6 @@ pub mod rehearsal;
 pub mod selector;
 pub mod simulated;
 pub mod tree;
+pub mod unschedulable;
 pub mod volume_backups;
 pub mod volume_operations;

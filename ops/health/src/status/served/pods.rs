@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_objects::unschedulable::Obstacle;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::{Object, items, text};
@@ -273,25 +274,22 @@ fn unscheduled(pod: &Pod) -> Cause {
     };
     let claim =
         pod.spec.volumes.iter().find_map(|volume| volume.persistent_volume_claim["claimName"].as_str());
-    let is_held =
-        ["PersistentVolume's node affinity", "VolumeBinding"].iter().any(|part| reason.contains(part));
+    let has = |obstacle: Obstacle| obstacle.is_in(reason);
     let fix = match claim {
-        Some(claim) if is_held => format!(
+        Some(claim) if has(Obstacle::PlaceOfVolume) => format!(
             "bring back or uncordon the node of its volume; a built-in one can move: kontiki volume move -n {} {}",
             word(&pod.metadata.namespace),
             word(claim)
         ),
-        Some(_) if reason.contains("ersistentVolumeClaim") || reason.contains("persistentvolumeclaim") => {
+        Some(_) if has(Obstacle::Claim) => {
             format!("{} describe pvc", about.kubectl_alone())
         }
-        _ if reason.contains("affinity/selector") => "kubectl get nodes --show-labels".to_owned(),
-        _ if reason.contains("Insufficient") || reason.contains("taint") => {
-            "kubectl describe nodes".to_owned()
-        }
+        _ if has(Obstacle::Labels) => "kubectl get nodes --show-labels".to_owned(),
+        _ if has(Obstacle::Resources) || has(Obstacle::Taints) => "kubectl describe nodes".to_owned(),
         _ => about.describe(),
     };
     // A claim is bound, and a new node loses its taint, within the longer period.
-    let grace = if reason.contains("Insufficient") { SHORT_GRACE } else { VOLUME_GRACE };
+    let grace = if has(Obstacle::Resources) { SHORT_GRACE } else { VOLUME_GRACE };
     Cause { name: Name::PodUnschedulable, reason: reason.to_owned(), fix, grace }
 }
 
@@ -321,7 +319,8 @@ fn on_node(pod: &Pod, warning: Option<&Warning>) -> Cause {
         return cause(Name::PodNotStarting, reason, START_GRACE);
     };
     let whole = format!("{reason}: {message}");
-    if reason == "FailedAttachVolume" || message.contains("VolumeAttachment") {
+    // A node agent has the reason FailedMount for all troubles of volumes, so only the kind in its message tells this one.
+    if reason == "FailedAttachVolume" || message.contains(ATTACHMENTS.kind) {
         return not_attached(whole);
     }
     cause(
