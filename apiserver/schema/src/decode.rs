@@ -190,6 +190,11 @@ pub fn yaml(bytes: &[u8]) -> Result<(Tree, Vec<String>), DecodeError> {
     yaml::read(bytes).map_err(DecodeError::Syntax)
 }
 
+/// The warnings that stand for one error of strict decoding. That of [`yaml`] has a line for each duplicate key.
+pub fn warnings(strict: &str) -> impl Iterator<Item = &str> {
+    strict.strip_prefix(yaml::DUPLICATES).unwrap_or(strict).lines().map(str::trim)
+}
+
 /// Converts a tree to what Go prints after decoding it into a typed object: unknown fields and nulls are removed, zero
 /// values are kept or left out as the field requires, and quantities, times and base64 are in canonical form.
 ///

@@ -29,6 +29,9 @@ const OWN_VOLUME_FIELDS: [&str; 9] = [
     "secret",
 ];
 
+/// The change of a Service that had another load balancer.
+pub const GETS_OWN_BALANCER: &str = "gets its addresses from the built-in load balancer";
+
 /// Whether an object has the annotation [`ALLOW`].
 pub fn is_allowed(object: &Value) -> bool {
     annotation(object, ALLOW) == Some("true")
@@ -97,7 +100,7 @@ fn confine_service(service: &mut Value) -> Vec<String> {
         && str_at(service, "spec.loadBalancerClass") != BALANCER_CLASS
     {
         set(service, "spec.loadBalancerClass", BALANCER_CLASS);
-        changes.push("gets its addresses from the built-in load balancer".to_owned());
+        changes.push(GETS_OWN_BALANCER.to_owned());
     }
     changes
 }

@@ -20,7 +20,7 @@ use runtime::Client;
 use tokio::time::Instant;
 
 use crate::status::{Finding, Health, Name, Reporter, Severity};
-use destination::Destination;
+use destination::{Destination, SendError};
 use kontiki_cluster::config::cluster::ClusterSettings;
 use ledger::Ledger;
 use plan::{Alert, Id, Message, Round, Tracker};
@@ -102,11 +102,12 @@ impl Attempts {
         self.failures == 0 || has_passed(self.last, PAUSE_MAX.min(EVERY * (1 << (self.failures - 1).min(8))))
     }
 
-    fn note(&mut self, setting: &str, began: Instant, outcome: Result<(), String>) {
+    fn note(&mut self, setting: &str, began: Instant, outcome: Result<(), SendError>) {
         self.last = Some(began);
         match outcome {
             Ok(()) => (self.failures, self.succeeded) = (0, Some(began)),
-            Err(reason) => {
+            Err(error) => {
+                let reason = error.to_string();
                 tracing::warn!(setting, reason, "cannot reach a receiver, retrying");
                 (self.failures, self.reason) = (self.failures.saturating_add(1), reason);
             }
@@ -208,7 +209,7 @@ impl Notifier {
         }));
     }
 
-    async fn beat(&self, receiver: &Receiver) -> Result<(), String> {
+    async fn beat(&self, receiver: &Receiver) -> Result<(), SendError> {
         Destination::of(receiver, &self.client).await?.send(None, &self.client, &self.cluster).await
     }
 
@@ -222,7 +223,7 @@ impl Notifier {
         let (Memory { tracker, notifications, shortenings, .. }, began) = (memory, Instant::now());
         let destination = match Destination::of(receiver, &self.client).await {
             Ok(destination) => destination,
-            Err(reason) => return notifications.note(NOTIFY, began, Err(reason)),
+            Err(reason) => return notifications.note(NOTIFY, began, Err(reason.into())),
         };
         let cluster = self.name(receiver);
         if ledger.select(destination.fingerprint(&cluster)).await {
@@ -259,16 +260,19 @@ impl Notifier {
             let outcome = self.post(&destination, &cluster, &message).await;
             match &outcome {
                 Ok(()) => ledger.add(message).await,
-                Err(reason) if destination::may_be_too_long(reason) => {
-                    *shortenings = shortenings.saturating_add(1)
-                }
+                Err(error) if error.may_be_too_long() => *shortenings = shortenings.saturating_add(1),
                 Err(_) => {}
             }
             notifications.note(NOTIFY, began, outcome);
         }
     }
 
-    async fn post(&self, destination: &Destination, cluster: &str, message: &Message) -> Result<(), String> {
+    async fn post(
+        &self,
+        destination: &Destination,
+        cluster: &str,
+        message: &Message,
+    ) -> Result<(), SendError> {
         let encoded = forms::encode(destination.format, cluster, message, Timestamp::now());
         destination.send(Some(encoded), &self.client, &self.cluster).await
     }

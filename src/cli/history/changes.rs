@@ -57,7 +57,7 @@ async fn fetch(diff: &Diff, api: &Api, to: &str, automatic: &str) -> Result<(Vec
 
 /// One row for each writer and object. The objects that a writer has named come before those that went with them.
 fn rows(changes: &[Value]) -> Vec<Vec<String>> {
-    let mut objects: BTreeMap<RowKey, Vec<String>> = BTreeMap::new();
+    let mut objects: BTreeMap<RowKey, Vec<(&str, String)>> = BTreeMap::new();
     for change in changes.iter().rev() {
         let object = [cell(&change["namespace"]), object(change)];
         let mut add = |writer: &Value, is_consequence, kind| {
@@ -65,17 +65,18 @@ fn rows(changes: &[Value]) -> Vec<Vec<String>> {
             let key = (rank, [user(writer), cell(&writer["client"])], is_consequence, object.clone());
             objects.entry(key).or_default().push(kind);
         };
-        add(change, !change["with"].is_null(), kind(change));
+        add(change, !change["with"].is_null(), (text(&change["change"]), kind(change)));
         if matches!(text(&change["writtenBy"]["actor"]), "person" | "tool") {
-            add(&change["writtenBy"], false, "completed the deletion".to_owned());
+            add(&change["writtenBy"], false, ("completed", "completed the deletion".to_owned()));
         }
     }
-    let row = |((_, writer, _, object), mut kinds): (RowKey, Vec<String>)| {
+    let row = |((_, writer, _, object), mut kinds): (RowKey, Vec<(&str, String)>)| {
         let count = kinds.len().to_string();
         kinds.dedup();
-        if kinds.last().is_some_and(|last| last.starts_with("deleted")) {
-            kinds.retain(|kind| !kind.starts_with("deletion requested"));
+        if kinds.last().is_some_and(|(change, _)| *change == "deleted") {
+            kinds.retain(|(change, _)| *change != "deleting");
         }
+        let kinds = Vec::from_iter(kinds.into_iter().map(|(_, shown)| shown));
         writer.into_iter().chain(object).chain([count, kinds.join(", ")]).collect()
     };
     objects.into_iter().map(row).collect()

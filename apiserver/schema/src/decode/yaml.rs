@@ -14,6 +14,8 @@ use super::scan::Findings;
 use crate::budget::{self, Budget, DOCUMENT, Excess, GROWTH, PATH_BYTES_MAX};
 use crate::{Object, Tree};
 
+/// What upstream writes before the duplicate keys.
+pub(super) const DUPLICATES: &str = "yaml: unmarshal errors:\n";
 const EXCESSIVE_ALIASING: &str = "yaml: document contains excessive aliasing";
 
 /// Reads the first document. The list contains at most one error, which covers all duplicate keys.
@@ -32,7 +34,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
         duplicates: Findings::default(),
     };
     let tree = reader.document()?;
-    let complaint = format!("yaml: unmarshal errors:\n{}", reader.duplicates.texts.join("\n"));
+    let complaint = format!("{DUPLICATES}{}", reader.duplicates.texts.join("\n"));
     Ok((tree, if reader.duplicates.texts.is_empty() { Vec::new() } else { vec![complaint] }))
 }
 

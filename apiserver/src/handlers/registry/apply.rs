@@ -189,8 +189,7 @@ impl Config {
         match validation {
             FieldValidation::Ignore => {}
             FieldValidation::Warn => {
-                let lines = text.strip_prefix("yaml: unmarshal errors:\n").unwrap_or(text).lines();
-                lines.for_each(|line| context.warnings.add(line.trim()));
+                schema::decode::warnings(text).for_each(|line| context.warnings.add(line));
             }
             FieldValidation::Strict => {
                 return Err(ApiError::BadRequest(format!("error strict decoding YAML: {YAML}{text}")));

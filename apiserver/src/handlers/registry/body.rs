@@ -163,10 +163,8 @@ fn report(
         _ if strict.is_empty() => Ok(()),
         FieldValidation::Ignore => Ok(()),
         FieldValidation::Warn => {
-            let lines = strict
-                .iter()
-                .flat_map(|text| text.strip_prefix("yaml: unmarshal errors:\n").unwrap_or(text).lines());
-            lines.for_each(|line| context.warnings.add(line.trim_start()));
+            let lines = strict.iter().flat_map(|text| schema::decode::warnings(text));
+            lines.for_each(|line| context.warnings.add(line));
             Ok(())
         }
         FieldValidation::Strict => {

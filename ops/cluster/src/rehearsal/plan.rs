@@ -254,7 +254,7 @@ impl<'a> Plan<'a> {
             self.effect(key, effect);
         }
         if let Some(lack) = self.lack_of_address(key, service) {
-            changes.retain(|change| !change.starts_with("gets its addresses"));
+            changes.retain(|change| change != api_objects::rehearsal::GETS_OWN_BALANCER);
             changes.push(lack);
         }
         if !changes.is_empty() {

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use dialer::proxy::Proxies;
 use json_tree::Value;
 use netproxy::views::{items, text};
-use reqwest::Url;
+use reqwest::{StatusCode, Url};
 use runtime::Client;
 
 use super::forms::Encoded;
@@ -28,6 +28,30 @@ pub(super) struct Destination {
     pub(super) format: Format,
     authorization: Option<String>,
     roots: Option<String>,
+}
+
+/// Why a request has not succeeded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SendError {
+    #[error("it answers {0}")]
+    Refused(StatusCode),
+    #[error("it answers {0}; give the URL that it redirects to")]
+    Redirected(StatusCode),
+    #[error("{0}")]
+    Unreached(String),
+}
+
+impl SendError {
+    /// Whether receivers refuse long messages in this way.
+    pub(super) fn may_be_too_long(&self) -> bool {
+        matches!(self, Self::Refused(status) if matches!(status.as_u16(), 400 | 413 | 422))
+    }
+}
+
+impl From<String> for SendError {
+    fn from(why: String) -> Self {
+        Self::Unreached(why)
+    }
 }
 
 /// Reads what this server has, which also works without a quorum.
@@ -84,7 +108,7 @@ impl Destination {
         message: Option<Encoded>,
         client: &Client,
         cluster: &ClusterSettings,
-    ) -> Result<(), String> {
+    ) -> Result<(), SendError> {
         let mut endpoints = self.endpoints(client, &cluster.cluster_domain).await?;
         if endpoints.is_empty() {
             return self.request(message.as_ref(), None).await;
@@ -99,7 +123,11 @@ impl Destination {
         futures::future::join_all(requests).await.into_iter().reduce(Result::or).unwrap_or(Ok(()))
     }
 
-    async fn request(&self, message: Option<&Encoded>, endpoint: Option<SocketAddr>) -> Result<(), String> {
+    async fn request(
+        &self,
+        message: Option<&Encoded>,
+        endpoint: Option<SocketAddr>,
+    ) -> Result<(), SendError> {
         let (mut url, mut builder) = (self.url.clone(), self.builder(message.is_some())?);
         if let Some(endpoint) = endpoint {
             builder = builder.resolve(self.host(), endpoint).no_proxy();
@@ -122,10 +150,8 @@ impl Destination {
         }
         match request.send().await.map_err(causes)?.status() {
             status if status.is_success() => Ok(()),
-            status if status.is_redirection() => {
-                Err(format!("it answers {status}; give the URL that it redirects to"))
-            }
-            status => Err(format!("it answers {status}")),
+            status if status.is_redirection() => Err(SendError::Redirected(status)),
+            status => Err(SendError::Refused(status)),
         }
     }
 
@@ -212,11 +238,6 @@ fn format_of(url: &Url) -> Format {
     } else {
         Format::Json
     }
-}
-
-/// Whether a result of [`Destination::send`] is one with which receivers refuse long messages.
-pub(super) fn may_be_too_long(reason: &str) -> bool {
-    ["400", "413", "422"].iter().any(|code| reason.starts_with(&format!("it answers {code}")))
 }
 
 /// The last cause of an error says most.

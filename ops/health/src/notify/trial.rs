@@ -7,7 +7,7 @@ use json_tree::json;
 use raft_store::View;
 use serde::{Deserialize, Serialize};
 
-use super::destination::Destination;
+use super::destination::{Destination, SendError};
 use super::plan::{Alert, Id, Message};
 use super::{Notifier, Receivers, forms, ledger};
 
@@ -44,7 +44,7 @@ impl Notifier {
                 true => {
                     Some("this cluster is a copy, which sends nothing; see the setting copy-of".to_owned())
                 }
-                false => self.try_out(receiver, &mut outcome).await.err(),
+                false => self.try_out(receiver, &mut outcome).await.err().map(|error| error.to_string()),
             };
             outcomes.push(outcome);
         }
@@ -54,7 +54,7 @@ impl Notifier {
         }
     }
 
-    async fn try_out(&self, receiver: &Receiver, outcome: &mut Outcome) -> Result<(), String> {
+    async fn try_out(&self, receiver: &Receiver, outcome: &mut Outcome) -> Result<(), SendError> {
         let destination = Destination::of(receiver, &self.client).await?;
         destination.host().clone_into(&mut outcome.host);
         if outcome.setting == HEARTBEAT {
