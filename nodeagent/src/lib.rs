@@ -62,6 +62,7 @@ pub use images::{
     HOSTS_DIR, ImageFiles, ImageName, ImageSources, ManifestSource, PROVIDERS_DIR, PullLogin, RegistryTls,
 };
 pub use metrics::Metrics;
+pub use node::cni::NETWORK as CNI_NETWORK;
 pub use options::{
     Capacity, HostCheck, MAX_PODS, NetworkGate, Options, PodRules, Reserved, ServerTls, VolumeDisk,
 };

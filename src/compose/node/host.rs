@@ -1,5 +1,7 @@
 //! Keeps the host of a node prepared for its pods, and lets the node be Ready only if that works. Reports its other problems.
 
+use std::fs::File;
+use std::path::Path;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
@@ -18,6 +20,8 @@ use crate::compose::metrics::Metrics;
 
 /// Where the CNI library of all runtimes records the network of each pod.
 const CNI_RESULTS: &str = "/var/lib/cni/results";
+/// The empty file that the plugin host-local locks while it writes.
+const IPAM_LOCK: &str = "lock";
 const CNI_FILE: &str = "10-kontiki.conflist";
 
 /// Has to be called before the node agent starts. Returns where the routes and the service proxy report their faults.
@@ -28,7 +32,8 @@ pub(super) fn spawn(
     options: &mut nodeagent::Options,
     stop: &CancellationToken,
 ) -> Option<Verdict> {
-    remove_empty_results();
+    remove_empty_records(Path::new(CNI_RESULTS));
+    free_unrecorded_addresses(&node.cni_data_dir.join(nodeagent::CNI_NETWORK));
     let folder = node.cni_conf_dir.as_ref();
     if clients.is_separate && folder.is_none() {
         return None;
@@ -55,8 +60,12 @@ pub(super) fn spawn(
 
 /// The CNI library does not sync its records, so a power cut leaves recent ones empty. containerd then fails to stop the old
 /// sandbox for ever, and its pod never starts again. Without the record, the plugins remove the network by the id of the sandbox.
-fn remove_empty_results() {
-    let entries = std::fs::read_dir(CNI_RESULTS).into_iter().flatten().flatten();
+fn remove_empty_records(folder: &Path) {
+    let entries = std::fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|entry| entry.file_name() != IPAM_LOCK);
     for entry in
         entries.filter(|entry| entry.metadata().is_ok_and(|found| found.is_file() && found.len() == 0))
     {
@@ -67,6 +76,16 @@ fn remove_empty_results() {
                 tracing::warn!(file = %path.display(), %error, "cannot remove an empty record of a pod's network")
             }
         }
+    }
+}
+
+/// The plugin host-local does not sync either. It finds the addresses of a sandbox by the content of their files, so an empty one
+/// would stay reserved for ever.
+fn free_unrecorded_addresses(network: &Path) {
+    if let Ok(lock) = File::open(network.join(IPAM_LOCK))
+        && lock.try_lock().is_ok()
+    {
+        remove_empty_records(network);
     }
 }
 

@@ -30,11 +30,14 @@ remove node "$node"
 crash server-0
 counts 3
 shows '0' field pod/redis-0 '..restartCount'
-# A power cut leaves the records of the CNI library empty.
+# A power cut leaves the records of the CNI library and of the addresses empty.
 on "$node" sh -c 'truncate --no-create -s 0 /var/lib/cni/results/*'
+reserved=$(find "$FOLDER/$node" -path "*/cni/ipam/kontiki/$(field pod/redis-0 .status.podIP)")
+truncate -s 0 "$reserved"
 cluster kill --containers "$node"
 cluster restart "$node"
 counts 4
+test -s "$reserved" || test ! -e "$reserved"
 
 # shellcheck source=tests/nodes/scenarios/push.sh
 . "$HERE/push.sh"
