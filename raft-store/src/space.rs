@@ -174,7 +174,9 @@ impl Space {
     fn refill(&self) -> io::Result<()> {
         let kept = self.kept();
         let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(self.path())?;
-        let filled = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, RESERVE_BYTES);
+        // xfs wants free space for the whole range, also for the blocks that the file has.
+        let missing = RESERVE_BYTES.saturating_sub(kept);
+        let filled = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), kept, missing);
         filled.map_err(|error| {
             // An incomplete allocation would use up the space that the log needs.
             let _ = file.set_len(kept);
