@@ -32,7 +32,8 @@ counts 3
 shows '0' field pod/redis-0 '..restartCount'
 # A power cut leaves the records of the CNI library and of the addresses empty.
 on "$node" sh -c 'truncate --no-create -s 0 /var/lib/cni/results/*'
-reserved=$(find "$FOLDER/$node" -path "*/cni/ipam/kontiki/$(field pod/redis-0 .status.podIP)")
+reserved=$FOLDER/$node/cni/ipam/kontiki/$(field pod/redis-0 .status.podIP)
+test -s "$reserved"
 truncate -s 0 "$reserved"
 cluster kill --containers "$node"
 cluster restart "$node"

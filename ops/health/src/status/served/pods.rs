@@ -320,7 +320,7 @@ fn on_node(pod: &Pod, warning: Option<&Warning>) -> Cause {
     };
     let whole = format!("{reason}: {message}");
     // A node agent has the reason FailedMount for all troubles of volumes, so only the kind in its message tells this one.
-    if reason == "FailedAttachVolume" || message.contains(ATTACHMENTS.kind) {
+    if reason == "FailedAttachVolume" || message.contains("VolumeAttachment") {
         return not_attached(whole);
     }
     cause(
