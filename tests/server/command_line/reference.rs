@@ -29,6 +29,8 @@ const SHARED: [(&str, &str); 4] = [
     ("kontiki agent", "kontiki agent"),
 ];
 const SELECTION: &str = "Flags that select a cluster";
+/// A flag that so many commands have, with the same text, is described once.
+const COMMON_FROM: usize = 8;
 
 /// clap indents the name of a flag by at most this many spaces, and the lines of its text by more.
 const NAME_INDENT_MAX: usize = 6;
@@ -183,12 +185,14 @@ fn page(root: &Help) -> String {
     let shared = SHARED.map(|(name, heading)| {
         (heading, own_flags(commands.iter().find(|command| command.name == name).expect(name)))
     });
+    let common = common_flags(&Vec::from_iter(commands.iter().flat_map(|command| own_flags(command))));
     let mut parts = vec![INTRODUCTION.to_owned(), "\n| Command | Purpose |\n|---|---|\n".to_owned()];
     parts.extend(root.commands.iter().map(|command| {
         format!("| [`{}`](#{}) | {} |\n", command.name, anchor(&command.name), command.about)
     }));
     parts.push(format!("\n## Flags of all commands\n{}", tables(&root.flags, false)));
     parts.push(format!("\n## {SELECTION}\n{}", tables(&shared[0].1, false)));
+    parts.push(format!("\n## Common flags\n{}", tables(&common, false)));
     for command in &commands {
         let level = if command.name.matches(' ').count() == 1 { "##" } else { "###" };
         parts.push(format!("\n{level} {}\n\n{}\n", command.name, command.about));
@@ -209,9 +213,28 @@ fn page(root: &Help) -> String {
                 parts.push(format!("\nIt takes the [{title}](#{}).\n", anchor(heading)));
             }
         }
+        let named = flags.extract_if(.., |flag| common.contains(flag));
+        let names =
+            Vec::from_iter(named.filter_map(|flag| flag.syntax.split([' ', ',']).next().map(str::to_owned)));
         parts.push(tables(&flags, CONFIGURABLE.contains(&command.name.as_str())));
+        if !names.is_empty() {
+            parts.push(format!("\n[Common flags](#common-flags): `{}`\n", names.join("`, `")));
+        }
     }
     parts.concat()
+}
+
+/// Commands refer to these by their names, so each has one meaning. `--name` has two frequent ones, and is left out.
+fn common_flags(all: &[Flag]) -> Vec<Flag> {
+    let mut common: Vec<Flag> = Vec::new();
+    for flag in all.iter().filter(|flag| flag.syntax.starts_with('-') && !flag.syntax.starts_with("--name "))
+    {
+        let is_frequent = all.iter().filter(|other| *other == flag).count() >= COMMON_FROM;
+        if is_frequent && !common.iter().any(|other| other.syntax == flag.syntax) {
+            common.push(flag.clone());
+        }
+    }
+    common
 }
 
 /// One table for each section, without the columns that would be empty.
