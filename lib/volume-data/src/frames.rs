@@ -1,4 +1,5 @@
-//! The frames between a server and a node, and between either and its worker: a kind of one byte, a length of four, and the content.
+//! The frames between a server and a node, and between either and its `Worker`: a kind of one byte, a length of four, and the
+//! content.
 
 use std::io;
 
@@ -13,7 +14,7 @@ pub const BYTES_MAX: usize = 1 << 20;
 const CONTROL: u8 = 0;
 const DATA: u8 = 1;
 
-/// One frame.
+/// The unit of a stream: a control message, or a piece of data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     /// A message in JSON.

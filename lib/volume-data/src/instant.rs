@@ -9,6 +9,9 @@
 //! ctime. A write to a mapped page does so only if the page is clean, and two writes within a tick of the clock leave the same time.
 //! A live pass therefore notes the time and then syncs the file system, which cleans all pages. A file with a ctime near or after that
 //! time is *hot*, and always counts as changed.
+//!
+//! A snapshot by the kernel would be simpler, but needs btrfs, which synced half as fast as a directory, or device-mapper, which
+//! not every host has. Freezing the file system for a whole copy would make the pause grow with the size of the volume.
 
 mod capture;
 mod scan;

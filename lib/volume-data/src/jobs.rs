@@ -1,4 +1,4 @@
-//! What a worker is asked to do. A job has the paths of one host, and never leaves that host.
+//! What a `Worker` is asked to do. A job has the paths of one host, and never leaves that host.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +14,7 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// How long unused packs stay in a repository. A restore that began before they were replaced has this long to read them.
 pub const PRUNE_GRACE: Duration = Duration::from_hours(6);
 
-/// The work of one worker.
+/// The work of one `Worker`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Job {
     /// Backs up volumes at one instant.
@@ -28,16 +28,16 @@ pub enum Job {
     },
     /// Fills a directory from a backup.
     Restore {
-        /// An empty directory.
+        /// The empty directory that receives the files.
         files: PathBuf,
-        /// Opens the repository.
+        /// The key of this volume's repository, which opens no other one.
         key: RepositoryKey,
         /// The id of the snapshot.
         snapshot: SnapshotId,
     },
     /// Writes the files of a volume for [`Job::Receive`].
     Send {
-        /// The volume.
+        /// The volume whose files are sent.
         source: Source,
         /// Room for the files that change during the job.
         scratch: Scratch,
@@ -46,14 +46,14 @@ pub enum Job {
     },
     /// Fills a directory from the data of [`Job::Send`].
     Receive {
-        /// An empty directory.
+        /// The empty directory that receives the files.
         files: PathBuf,
     },
     /// Works on repository 0 without any volume.
     Maintain {
-        /// Opens the repository.
+        /// The key of repository 0, which opens no other one.
         key: RepositoryKey,
-        /// What to do.
+        /// The work to do on the repository.
         task: Task,
     },
 }
@@ -61,9 +61,9 @@ pub enum Job {
 /// A volume of a backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BackupVolume {
-    /// The files.
+    /// The volume whose files are backed up.
     pub source: Source,
-    /// Opens the repository.
+    /// The key of this volume's repository, which opens no other one.
     pub key: RepositoryKey,
     /// The tags of the snapshot.
     pub tags: Vec<String>,
@@ -79,10 +79,10 @@ pub struct Source {
     pub reflinks: Option<PathBuf>,
 }
 
-/// Room on the host for unnamed files, which disappear with the worker.
+/// Room on the host for unnamed files, which disappear with the `Worker`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Scratch {
-    /// An existing directory.
+    /// The directory in which the unnamed files are created. It must exist.
     pub directory: PathBuf,
     /// The limit for copies of changed files.
     pub bytes_max: u64,

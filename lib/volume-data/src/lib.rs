@@ -1,7 +1,7 @@
 //! Copies the files of volumes: to and from backups, and between nodes.
 //!
-//! A server sends [`orders`] to a node in [`frames`]. The node starts a [`worker`] for one of the [`jobs`], and relays its frames.
-//! The worker has no access to the destination of backups: the [`server`] answers its requests from a [`storage`].
+//! A server sends [`orders`] to a node in [`frames`]. The node starts a [`worker`] process for one of the [`jobs`], and relays
+//! its frames. That process has no access to the destination of backups: the [`server`] answers its requests from a [`storage`].
 
 pub mod cache;
 pub mod frames;

@@ -22,57 +22,57 @@ pub const PROTOCOL: &str = "kontiki-volumes.v1";
 pub enum Order {
     /// Backs up volumes at one instant. Data frames are requests to their repositories, which are numbered in this order.
     Backup(Vec<BackupSource>),
-    /// Fills a new copy from a backup. Data frames are requests to repository 0.
+    /// Fills a new `VolumeCopy` from a backup. Data frames are requests to repository 0.
     Restore {
-        /// The copy.
+        /// The `VolumeCopy` to create and fill.
         target: Target,
-        /// Opens the repository.
+        /// The key of this volume's repository, which opens no other one.
         key: RepositoryKey,
         /// The id of the snapshot.
         snapshot: SnapshotId,
     },
-    /// Sends the files of a copy in data frames, for the order `Receive` of a node.
+    /// Sends the files of a `VolumeCopy` in data frames, for the order `Receive` of a node.
     Send {
-        /// The copy.
+        /// The data to send, which its volume names.
         place: VolumeCopy,
         /// How the last pass gets a state that does not change.
         stillness: Stillness,
     },
-    /// The same for a copy that no volume names. The node keeps it as before.
+    /// The same for a `VolumeCopy` that no volume names. The node keeps it as before.
     SendKept {
-        /// The copy.
+        /// The deleted, retired or stray data to send.
         place: VolumeCopy,
-        /// The order fails if its last change is another one; `None` for a copy that was never set aside.
+        /// The order fails if its last change is another one; `None` for data that was never set aside.
         changed: Option<Timestamp>,
     },
-    /// Finds [`Outcome::last_change`] of the copy that a volume names.
+    /// Finds [`Outcome::last_change`] of the data that a volume names.
     LastChange(VolumeCopy),
-    /// Fills a new copy from the data frames of the order `Send`. It is done when all files are on the disk.
+    /// Fills a new `VolumeCopy` from the data frames of the order `Send`. It is done when all files are on the disk.
     Receive(Target),
-    /// Is done when no pod of the node has the copy. The volume is locked before, so that none gets it afterwards.
+    /// Is done when no pod of the node has the data. The volume is locked before, so that none gets it afterwards.
     AwaitIdle(VolumeCopy),
-    /// Keeps a copy that its volume no longer names like the data of a deleted volume.
+    /// Keeps a `VolumeCopy` that its volume no longer names like the data of a deleted volume.
     Retire(VolumeCopy),
-    /// Removes a copy that no volume has ever named.
+    /// Removes a `VolumeCopy` that no volume has ever named.
     Discard(VolumeCopy),
 }
 
 /// A volume of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSource {
-    /// The copy.
+    /// The data to back up.
     pub place: VolumeCopy,
-    /// Opens the repository.
+    /// The key of this volume's repository, which opens no other one.
     pub key: RepositoryKey,
     /// The tags of the snapshot.
     pub tags: Vec<String>,
 }
 
-/// A copy to create. What an earlier attempt has left is removed, unless the volume names the copy.
+/// A `VolumeCopy` to create. What an earlier attempt has left is removed, unless the volume names it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Target {
-    /// The copy.
+    /// The volume and the id that the new data gets.
     pub place: VolumeCopy,
     /// The size of the volume.
     pub bytes: u64,
@@ -100,21 +100,21 @@ pub struct RepositoryKey(pub String);
 pub enum Message {
     /// From the server, once.
     Order(Order),
-    /// From a worker or node, at least every five seconds, so that silence means a lost connection.
+    /// From a `Worker` or node, at least every five seconds, so that silence means a lost connection.
     Progress(Progress),
     /// From the server, at least every five seconds, for the same reason.
     Alive,
-    /// From a worker: the files must stop changing now.
+    /// From a `Worker`: the files must stop changing now.
     Hold,
     /// The reply to `Hold`.
     Held,
-    /// From a worker: the files may change again.
+    /// From a `Worker`: the files may change again.
     Release,
     /// The last message of an order that has succeeded.
     Done(Outcome),
     /// The last message of an order that has failed, with the reason for the user.
     Failed(String),
-    /// The same from a worker of the server that has read a repository, and found that it is not whole.
+    /// The same from a `Worker` of the server that has read a repository, and found that it is not whole.
     Damaged(String),
 }
 
@@ -123,7 +123,8 @@ pub enum Message {
 pub struct Progress {
     /// Bytes of files that are done.
     pub bytes: u64,
-    /// Bytes of all files; 0 while they are unknown. For `Send` it is what the copy must hold: without holes, and with each inode once.
+    /// Bytes of all files; 0 while they are unknown. For `Send` it is what the target must hold: without holes, and with each
+    /// inode once.
     pub total: u64,
 }
 

@@ -1,6 +1,9 @@
 //! Repositories in the format of restic, which rustic reads and writes through the server.
 //!
 //! A snapshot has one directory, [`TOP`], with the files of the volume.
+//!
+//! rustic is a library in this binary. The program restic would have to be installed on each node, and reads only real
+//! directories, so it could not take some files from the volume and others from those that were captured during the pause.
 
 mod backend;
 mod backup;

@@ -1,4 +1,4 @@
-//! The server's end of an order: replies to a worker's requests for the files of repositories, as far as its rights go.
+//! The server's end of an order: replies to a `Worker`'s requests for the files of repositories, as far as its rights go.
 //!
 //! A node is not trusted. It reaches only the offered repositories, and can neither replace nor remove a file. Its snapshots are held
 //! back until the whole order has succeeded.
@@ -22,7 +22,7 @@ use crate::requests::{FILE_BYTES_MAX, Reply, Request};
 use crate::storage::Storage;
 use crate::worker::Worker;
 
-/// After this time without a frame, the connection counts as lost. A worker sends one every second.
+/// After this time without a frame, the connection counts as lost. A `Worker` sends one every second.
 pub const SILENCE_MAX: Duration = Duration::from_mins(1);
 const ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Frames that wait to be written. They are parts of one reply, so more would gain nothing.
@@ -35,20 +35,20 @@ pub enum Rights {
     Read,
     /// Also add packs, index files, and one snapshot to each repository.
     Append,
-    /// Everything. Only for a worker of the server itself.
+    /// Everything. Only for a `Worker` of the server itself.
     Full,
 }
 
 /// The reason why an order did not succeed. No snapshot of it remains, unless the variant says so.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The worker or its node has reported this reason.
+    /// The `Worker` or its node has reported this reason.
     #[error("{0}")]
     Failed(String),
     /// The repository is not whole.
     #[error("{0}")]
     Damaged(String),
-    /// The process of the worker could not be started.
+    /// The process of the `Worker` could not be started.
     #[error("cannot start the volume worker: {0}")]
     Start(io::Error),
     /// The stream broke, or had an invalid frame.
@@ -99,7 +99,7 @@ pub async fn run(
     serve_worker(worker, &[storage], Rights::Full, progress).await
 }
 
-/// Serves a worker of this host until it has ended. If it asks for a pause, nothing is paused.
+/// Serves a `Worker` of this host until it has ended. If it asks for a pause, nothing is paused.
 ///
 /// # Errors
 /// The job has failed.
@@ -117,7 +117,7 @@ pub async fn serve_worker(
     }
 }
 
-/// A node answers [`Message::Hold`] itself, so only a worker without a node sends it to a server.
+/// A node answers [`Message::Hold`] itself, so only a `Worker` without a node sends it to a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holds {
     Granted,

@@ -1,4 +1,6 @@
 //! Copies a volume to another directory through a stream that flows one way: a version number, and then the steps of a tree's writer.
+//!
+//! No step waits for a reply, so a server can join the streams of two nodes that cannot reach each other.
 
 mod sender;
 

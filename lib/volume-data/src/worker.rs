@@ -22,25 +22,25 @@ use crate::link::Link;
 use crate::orders::{Message, Outcome};
 use crate::{frames, priority, repository, transfer};
 
-/// The argument that makes the program a worker.
+/// The argument that makes the program a [`Worker`].
 pub const COMMAND: &str = "volume-worker";
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest jobs list the snapshots to forget, with 67 bytes each.
 const JOB_BYTES_MAX: u32 = 16 << 20;
 
-/// A running worker.
+/// The process that executes one job, with the pipes to it.
 #[derive(Debug)]
 pub struct Worker {
-    /// Takes frames. It must stay open until the worker has sent its last message.
+    /// Takes frames. It must stay open until the `Worker` has sent its last message.
     pub input: pipe::Sender,
-    /// Gives frames. The worker ends within a second after this is closed, and so also after its parent has died.
+    /// Gives frames. The `Worker` ends within a second after this is closed, and so also after its parent has died.
     pub output: pipe::Receiver,
-    /// Kills the worker when it is dropped.
+    /// Kills the `Worker` when it is dropped.
     pub process: Process,
 }
 
-/// The process of a worker.
+/// The handle of the child process.
 #[derive(Debug)]
 pub struct Process(Option<tokio::process::Child>);
 
@@ -58,7 +58,7 @@ pub fn main() -> ExitCode {
 }
 
 impl Worker {
-    /// Starts the running program as a worker, also if its file has been replaced.
+    /// Starts the running program as a `Worker`, also if its file has been replaced.
     ///
     /// # Errors
     /// The process cannot be started.
@@ -66,7 +66,7 @@ impl Worker {
         Self::spawn_program("/proc/self/exe".as_ref(), job).await
     }
 
-    /// Starts another program as a worker.
+    /// Starts another program as a `Worker`.
     ///
     /// # Errors
     /// The process cannot be started.
@@ -119,7 +119,7 @@ impl Process {
         self.0.as_ref()?.id()
     }
 
-    /// Says why a worker has ended without a result.
+    /// Says why a `Worker` has ended without a result.
     pub async fn failure(&mut self) -> String {
         /// A process closes its pipes just before it ends.
         const WAIT_MAX: Duration = Duration::from_secs(5);

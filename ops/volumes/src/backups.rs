@@ -1,5 +1,9 @@
 //! Backups of the data in volumes, as one restic repository for each volume beside the backups of the objects.
 //!
+//! Each volume has a repository and a key of its own, so that a node reaches only the backups of the volumes that it has. The
+//! price is that equal data in two volumes is stored twice. The format is that of restic, so that the data can be read without
+//! Kontiki.
+//!
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `repository`, `password`, `tags` | the files of the repositories, the Secret that opens them, and what a snapshot says about itself |

@@ -35,7 +35,7 @@ pub struct Volume {
     pub name: VolumeName,
     /// Tells it from a volume that was created again with this name.
     pub uid: String,
-    /// The copy that it names.
+    /// The `VolumeCopy` that pods get.
     pub place: VolumeCopy,
     /// The host name label of its node.
     pub hostname: String,
@@ -45,7 +45,7 @@ pub struct Volume {
     pub claim: String,
     /// The uid of its claim, or empty.
     pub claim_uid: ClaimUid,
-    /// Its resource version.
+    /// The resource version of the PersistentVolume when it was read.
     pub revision: Revision,
     /// The object, without the resource version.
     pub object: Value,
@@ -78,7 +78,7 @@ impl StoredObjects {
         self.open(&entry.object)
     }
 
-    /// As [`Self::decode`].
+    /// Decrypts and decodes a stored object. The result has no resource version.
     pub fn open(&self, object: &Object) -> Option<Value> {
         kontiki_backup::request::open(object, self.keyring.as_deref())
     }

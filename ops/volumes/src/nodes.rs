@@ -1,4 +1,8 @@
 //! Gives an order to a node, and keeps its stream alive until the order ends.
+//!
+//! The end of a stream cancels its order, so a node does not go on working for a server that has crashed. The server therefore
+//! sends a frame every few seconds even if it has nothing to say. A stream that breaks leaves the result unknown, which is safe
+//! because each order can be repeated.
 
 use std::convert::Infallible;
 use std::io;
@@ -30,7 +34,7 @@ pub enum Error {
     Unreachable {
         /// The name of the node.
         node: String,
-        /// The cause.
+        /// The error of the connection, as text.
         why: String,
     },
     /// The node has ended the order.
@@ -67,7 +71,7 @@ pub async fn execute(context: &Context, node: &str, order: Order) -> Result<Outc
     }
 }
 
-/// Begins an order.
+/// Opens a stream to the node and sends the order. A task keeps the stream alive until the [`Receiver`] is dropped.
 pub async fn open(context: &Context, node: &str, order: Order) -> Result<(Sender, Receiver), Error> {
     Ok(begin(connect(context, node).await?, node, order))
 }

@@ -1,13 +1,16 @@
 //! Moves, restores, recoveries, clones and backups on request. Each is a [`record`] in the store, which any server can continue.
 //!
-//! 1. The leader admits a pending operation. It chooses the nodes, the id of the new copies, and the server that executes it.
-//! 2. That server fills the copies while the pods run.
-//! 3. It locks the volumes, deletes their pods, waits until the nodes have released the old copies, and completes the new ones.
+//! 1. The leader admits a pending operation. It chooses the nodes, the id of the new data, and the server that executes it.
+//! 2. That server fills the new `VolumeCopy` of each volume while the pods run.
+//! 3. It locks the volumes, deletes their pods, waits until the nodes have released the old data, and completes the new data.
 //! 4. One transaction changes all volumes and the record. It requires the versions that the server has read, so a server whose
 //!    attempt was ended meanwhile changes nothing.
-//! 5. The leader creates the pods without a controller again, and tells the nodes which copies to retire.
+//! 5. The leader creates the pods without a controller again, and tells the nodes which data to retire.
 //!
-//! Any failure before step 4 leads to one transaction that unlocks the volumes and lists the new copies for removal.
+//! Any failure before step 4 leads to one transaction that unlocks the volumes and lists the new data for removal.
+//!
+//! No step writes into data that a pod may use. A restore in place would need less room, but an interruption would leave neither
+//! the old data nor the new.
 //!
 //! | Modules | Responsibility |
 //! |---|---|

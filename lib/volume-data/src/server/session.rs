@@ -25,7 +25,7 @@ pub(super) struct Session {
 
 struct Offered {
     storage: Arc<dyn Storage>,
-    /// The index files that the worker knows of. Its snapshot may use any blob in them.
+    /// The index files that the `Worker` knows of. Its snapshot may use any blob in them.
     index: BTreeSet<Id>,
     snapshot: Option<(Name, Bytes)>,
 }
@@ -68,7 +68,7 @@ impl Session {
         }
     }
 
-    /// Executes an admitted request. The inner result is for the worker, and `None` is a missing file.
+    /// Executes an admitted request. The inner result is for the `Worker`, and `None` is a missing file.
     pub fn execute(&mut self, request: &Request, content: Bytes) -> Result<io::Result<Option<Bytes>>, Error> {
         let offered = &mut self.repositories[request.repository];
         let nothing = |()| Some(Bytes::new());

@@ -17,7 +17,7 @@ use super::repository::{Destination, Repository, is_shared};
 use super::verification::Checked;
 use crate::inventory::{StoredObjects, VOLUMES, Volume};
 
-/// One verification.
+/// The inputs for checking that one backup can be restored with its volumes and pushed images.
 pub struct Verifier<'a> {
     /// The directory or URL.
     pub dir: &'a Path,

@@ -1,4 +1,7 @@
 //! Lets a node back up a group of volumes or restore one, and answers its requests to their repositories.
+//!
+//! The server answers these requests itself, so that nodes need no credentials for the destination. Volumes that share a pod form
+//! one group, because backups of different instants may not fit together.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -165,7 +168,7 @@ pub fn snapshots<'a>(
     })
 }
 
-/// Fills a new copy on a node from a backup. A failure with [`Code::Unavailable`] may pass.
+/// Fills a new `VolumeCopy` on a node from a backup. A failure with [`Code::Unavailable`] may pass.
 pub fn restore<'a>(
     context: &'a Context,
     source: &'a Source,

@@ -1,4 +1,8 @@
-//! The password that opens all repositories of a cluster, and the backups of its images. It is in a Secret, which is created once and never changed.
+//! The password that opens all repositories of a cluster, and the backups of its pushed images. It is in a Secret, which is
+//! created once and never changed.
+//!
+//! The key of each repository is derived from the password, so a new password would open no existing backup. If the Secret is
+//! missing although a volume has backups, this module fails instead of creating another one.
 
 use api_objects::ids::VolumeName;
 use api_objects::volume_backups::{SECRET, Status};
@@ -15,7 +19,7 @@ use crate::inventory::{PERSISTENT_VOLUMES, StoredObjects};
 const SECRETS: Resource = Resource::namespaced("", "v1", "secrets", "Secret");
 const NAMESPACE: &str = "kube-system";
 
-/// The password.
+/// The password from which the key of each repository is derived. The stock restic opens every repository with it.
 #[derive(Clone)]
 pub struct Password(String);
 

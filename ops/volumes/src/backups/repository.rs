@@ -47,7 +47,7 @@ pub struct Repository {
     tree: Tree,
 }
 
-/// A repository as workers use it.
+/// The files of a repository as a `Worker` uses them.
 struct Files {
     tree: Tree,
     keeps_reserve: bool,
@@ -94,12 +94,12 @@ impl Destination {
 }
 
 impl Repository {
-    /// Its directory or URL.
+    /// The directory or URL that restic takes as `--repo`.
     pub fn path(&self) -> &Path {
         &self.tree.0
     }
 
-    /// Its backups, the oldest first.
+    /// Lists the backups, the oldest first. A repository that does not exist has none.
     pub async fn snapshots(&self, password: &Password) -> Result<Vec<Snapshot>, Failure> {
         if self.backup_files().await?.is_empty() {
             return Ok(Vec::new());
@@ -112,12 +112,12 @@ impl Repository {
         self.with_tree(|tree| tree.list(SNAPSHOTS)).await
     }
 
-    /// All its files.
+    /// Lists the files of all kinds, which needs no password.
     pub async fn files(&self) -> Result<Vec<Listed>, Failure> {
         self.with_tree(|tree| tree.list("")).await
     }
 
-    /// Makes it ready for a backup.
+    /// Removes the files that killed processes have left unfinished, and initializes the repository if it is new.
     pub(super) async fn prepare(&self, password: &Password) -> Result<(), Failure> {
         let storage = self.storage();
         let is_initialized = self.with_tree(move |tree| {
@@ -130,12 +130,12 @@ impl Repository {
         Ok(())
     }
 
-    /// Its files, for the worker of a node.
+    /// The storage that answers the requests of a node. Writes through it leave the reserve of the disk free.
     pub(super) fn storage(&self) -> Arc<dyn Storage> {
         Arc::new(Files { tree: self.tree.clone(), keeps_reserve: true })
     }
 
-    /// Executes a task in a worker on this host.
+    /// Executes a task in a `Worker` on this host.
     pub(super) async fn execute(&self, password: &Password, task: Task) -> Result<Outcome, Failure> {
         let verb = match task {
             Task::Init { .. } => "create",

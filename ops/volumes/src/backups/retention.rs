@@ -9,7 +9,7 @@ use api_objects::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::schedule::Schedule;
 
-/// A scheduled backup.
+/// A scheduled backup that the retention may remove.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     pub(super) id: SnapshotId,
@@ -24,7 +24,7 @@ pub(super) enum Use {
     Current(Duration),
     /// Its volume is excluded, or has recent backups in another place.
     Former,
-    /// Its volume is deleted.
+    /// The volume of the repository is deleted.
     Orphaned,
 }
 

@@ -56,9 +56,9 @@ struct Tracked {
     completed: Option<Instant>,
     /// The number of failures since, and the time of the last one.
     failed: Option<(u32, Instant)>,
-    /// The copy that these are about.
+    /// The `VolumeCopy` that these are about.
     place: Option<VolumeCopy>,
-    /// The time of the last backup of an earlier copy.
+    /// The time of the last backup of an earlier `VolumeCopy`.
     outdated: Option<Timestamp>,
 }
 
@@ -314,7 +314,8 @@ impl Scheduler<'_> {
 }
 
 impl Tracked {
-    /// A new copy is backed up at once. Otherwise a recovery would undo a restore, or need a backup on the host that is lost.
+    /// A new `VolumeCopy` is backed up at once. Otherwise a recovery would undo a restore, or need a backup on the host that is
+    /// lost.
     fn note_copy(&mut self, volume: &Volume) {
         if self.place.replace(volume.place.clone()).is_some_and(|before| before != volume.place) {
             (self.completed, self.failed) = (None, None);

@@ -1,4 +1,7 @@
 //! Writes the status of the backups into a volume.
+//!
+//! A backup can end after a move or a restore has replaced the data of its volume. Its result is then dropped, because the new
+//! data would otherwise count as backed up.
 
 use api_objects::volume_backups::{STATUS, Status};
 use command::failure::{Failure, Step as _};
@@ -13,8 +16,8 @@ const ATTEMPTS_MAX: usize = 5;
 /// A node or an object store may send a text of any length.
 const TEXT_BYTES_MAX: usize = 600;
 
-/// Changes the status if the volume still names the same copy, and reports a new failure as an event. An equal status is not
-/// written. A failed write is only logged: the backup does not depend on it.
+/// Changes the status if the volume still names the same `VolumeCopy`, and reports a new failure as an event. An equal status is
+/// not written. A failed write is only logged: the backup does not depend on it.
 pub(super) async fn write(context: &Context, volume: &Volume, change: &(dyn Fn(Status) -> Status + Sync)) {
     if let Err(failure) = attempt(context, volume, change).await {
         tracing::warn!(

@@ -1,4 +1,8 @@
 //! Executes one attempt on the server that its record names: runs the orders, and commits the steps that `plan::attempt` decides.
+//!
+//! A server that cannot write its signs of life ends its orders before the leader gives the attempt up, so that they do not
+//! compete with those of the next attempt. The data does not depend on this timing: the switch requires the version of the record
+//! that this server has read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +40,7 @@ struct Attempt<'a> {
     /// When the sign of life of the command last changed.
     followed: Instant,
     locked: Option<(Users, Instant)>,
-    /// Whether a volume may name the new copies.
+    /// Whether a volume may name the new data.
     may_have_switched: bool,
 }
 
@@ -68,7 +72,7 @@ pub(super) async fn run(environment: Arc<dyn Environment>, operation: Operation)
     {
         std::panic::resume_unwind(error.into_panic());
     }
-    // The leader may have had the copies removed before the orders of this server created them.
+    // The leader may have had the new data removed before the orders of this server created it.
     if !is_ended_here && !attempt.may_have_switched {
         for (node, target) in record.claims.iter().filter_map(|claim| claim.target()) {
             drop(timeout(LEASE, transfer::execute(&*environment, node, Order::Discard(target.place))).await);

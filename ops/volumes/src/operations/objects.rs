@@ -24,7 +24,7 @@ pub trait Objects: Send + Sync {
     fn list(&self, resource: &str, namespace: &str, hint: &str) -> Vec<Value>;
 }
 
-/// Objects in memory.
+/// A fixed set of objects in memory, which decisions read in place of the store.
 #[derive(Clone, Debug, Default)]
 pub struct Listed(pub(super) BTreeMap<Key, Value>);
 

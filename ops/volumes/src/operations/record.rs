@@ -1,5 +1,8 @@
 //! The record of an operation: a ConfigMap in kube-system. A command writes the request, and the servers add all that another
 //! server needs to continue.
+//!
+//! The record is in the store and not in the memory of a server, because an operation locks volumes and deletes pods. If its
+//! server crashes, another one must find out what to unlock and which pods to create again.
 
 mod claim;
 mod request;
@@ -33,7 +36,7 @@ const RECORD: &str = "record";
 pub struct Operation {
     /// The end of the name of the ConfigMap.
     pub id: String,
-    /// The content.
+    /// The request and its progress, decoded from the ConfigMap.
     pub record: Record,
     object: Value,
 }
@@ -70,7 +73,7 @@ pub struct Record {
     /// The time of the last write of a server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updated: Option<Timestamp>,
-    /// When it ended.
+    /// When the operation ended. `None` while it is pending or running.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished: Option<Timestamp>,
     /// The sum over all claims.
@@ -100,13 +103,13 @@ pub enum Phase {
     /// No attempt runs.
     #[default]
     Pending,
-    /// The new copies are filled while the pods run.
+    /// The new data is written while the pods run.
     Copying,
     /// The volumes are locked, and their pods are deleted.
     Stopping,
-    /// The volumes name the new copies, and the pods come back.
+    /// The volumes name the new data, and the pods come back.
     Starting,
-    /// It has succeeded.
+    /// The operation has succeeded.
     Done,
     /// No volume was changed.
     Failed,
@@ -114,12 +117,12 @@ pub enum Phase {
     Cancelled,
 }
 
-/// A copy that no volume names.
+/// A `VolumeCopy` that no volume names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leftover {
     /// The name of its node.
     pub node: String,
-    /// The copy.
+    /// Identifies the data on that node.
     pub place: VolumeCopy,
     /// What becomes of it.
     pub order: Disposal,

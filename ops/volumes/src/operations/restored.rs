@@ -47,7 +47,7 @@ pub struct VolumeRestore {
     pub destination: PathBuf,
     /// How long the server waits for the nodes after its start.
     pub wait: SignedDuration,
-    /// Opens the backups for a copy, whose objects lack the password of the original.
+    /// Opens the backups for a copy of a cluster, whose objects lack the password of the original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
 }

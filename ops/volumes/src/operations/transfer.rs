@@ -1,4 +1,7 @@
 //! Gives the orders of one attempt to the nodes, and pipes the data from one node to another. It writes nothing to the store.
+//!
+//! The data passes through the server because nodes may be behind NAT and need not reach each other. The transfer is a task apart
+//! from the executor, so the data keeps flowing while that waits for the store.
 
 use std::time::Duration;
 
@@ -95,7 +98,7 @@ impl<'a> Transfer<'a> {
         Ok(merged(try_join(pipes, stopping).await?.0))
     }
 
-    /// The copies are complete before the pods stop. One after another, they need one worker on a node.
+    /// The new data is complete before the pods stop. The volumes are filled one after another, so a node needs only one process.
     async fn fill_all(&self) -> Result<Outcome, Failure> {
         let mut outcomes = Vec::new();
         for (index, claim) in
@@ -120,7 +123,7 @@ impl<'a> Transfer<'a> {
         self.environment.restore(&source, to, &|progress| self.report(index, progress)).await
     }
 
-    /// Waits for the lock, and then until no pod has an old copy.
+    /// Waits for the lock, and then until no pod has the old data.
     async fn drain(&self) -> Result<(), Failure> {
         self.enter(Stage::Filled);
         self.reach(|stage| matches!(stage, Stage::Draining)).await;
@@ -193,7 +196,7 @@ impl<'a> Transfer<'a> {
                 Frame::Control(Message::Done(_)) => {
                     return Err(Failure::new(
                         Code::Other,
-                        "a node has ended a copy before its pods were stopped",
+                        "a node has ended a transfer before the pods were stopped",
                     ));
                 }
                 Frame::Control(_) => {}

@@ -1,7 +1,7 @@
 //! The state of the model, what its controller, scheduler and nodes do in a tick, and the checks.
 //!
-//! The pod `set` has the claims `a` and `b` and a controller, and the pod `bare` has `a`. The data of a copy is the number of
-//! writes in it.
+//! The pod `set` has the claims `a` and `b` and a controller, and the pod `bare` has `a`. The data of a `VolumeCopy` is the
+//! number of writes in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -28,7 +28,7 @@ const USERS: [(&str, &str); 2] = [("set", "ab"), ("bare", "a")];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Violation {
-    /// A volume names a copy that lacks a write, or that of a restore before it was filled.
+    /// A volume names a `VolumeCopy` that lacks a write, or that of a restore before it was filled.
     LostWrite,
     TwoWriters,
     NamedCopyIsGone,
@@ -50,7 +50,7 @@ pub(super) enum Bug {
     NoRetirement,
 }
 
-/// A node and a copy.
+/// A node and a `VolumeCopy`.
 pub(super) type Held = (String, VolumeCopy);
 
 pub(super) struct Shared {
@@ -74,9 +74,9 @@ pub(super) struct World {
     /// The number of commits after which the user cancels.
     cancel_after: Option<u64>,
     pub(super) copies: BTreeMap<Held, u64>,
-    /// What the pods of each volume have written, and the copy that it named at the last check.
+    /// What the pods of each volume have written, and the `VolumeCopy` that it named at the last check.
     written: BTreeMap<String, (u64, Held)>,
-    /// The copies of the running pods, by uid.
+    /// The `VolumeCopy` values of the running pods, by uid.
     pub(super) running: BTreeMap<String, Vec<Held>>,
     /// The node that the scheduler has chosen for a pod, by uid.
     chosen: BTreeMap<String, String>,
@@ -282,7 +282,7 @@ impl World {
         }
     }
 
-    /// The copy that a volume names, and whether it is locked.
+    /// The `VolumeCopy` that a volume names, and whether it is locked.
     fn volume(&self, name: &str) -> (Held, bool) {
         let volume = &self.objects.0[&Key::new(VOLUMES, "", name)];
         (
@@ -323,7 +323,7 @@ impl World {
                     || (self.running.contains_key(objects::uid(&pod)) && !objects::is_being_deleted(&pod))
             })
         };
-        // The copies of a lost node are kept. A copy that a stale server has begun may stay, which only wastes room.
+        // The data of a lost node is kept. A `VolumeCopy` that a stale server has begun may stay, which only wastes room.
         let old = self.copies.keys().filter(|(_, place)| place.copy.as_deref() == Some("first")).count();
         let is_clean = record.leftovers.is_empty()
             && record.pods.is_empty()

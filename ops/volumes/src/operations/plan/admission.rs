@@ -1,4 +1,7 @@
 //! Decides whether a pending operation begins an attempt, waits or is refused. It changes nothing but the record.
+//!
+//! No pod is stopped and no node has an order yet, so a refusal here costs no downtime and needs no cleanup. The choices go into
+//! the record, because another server may execute the attempt.
 
 mod placement;
 mod sources;
@@ -24,9 +27,9 @@ use crate::operations::record::{
 };
 
 /// Attempts that copy at a time in a cluster. Backups and clones have as many of their own, so that they delay no recovery. A node runs a
-/// worker for each volume of an attempt.
+/// `Worker` for each volume of an attempt.
 const RUNNING_MAX: usize = 2;
-/// Moves that wait for their pods at a time. Unlike the other kinds, they keep their workers for the last pass.
+/// Moves that wait for their pods at a time. Unlike the other kinds, they keep their processes for the last pass.
 const STOPPING_MOVES_MAX: usize = 16;
 /// The volumes that a node receives at a time. Those of a move must all be received together.
 const MOVED_MAX: usize = 16;
@@ -39,7 +42,7 @@ pub(crate) struct Inputs<'a> {
     pub(crate) servers: &'a [Server],
     pub(crate) is_enabled: bool,
     pub(crate) operations: &'a [Operation],
-    /// The id for the new copies.
+    /// The id for each new `VolumeCopy`.
     pub(crate) copy: &'a str,
     /// For how long the record has not changed.
     pub(crate) unchanged: Duration,
@@ -125,7 +128,7 @@ pub(crate) fn original(objects: &dyn Objects, claim: &Value) -> Result<Value, Ha
     Ok(volume)
 }
 
-/// The refusal below the feature level of copies.
+/// The refusal below the feature level that introduces `VolumeCopy`.
 pub(crate) fn disabled() -> Failure {
     Failure::new(Code::Skew, "the cluster cannot copy volumes yet")
         .why("that needs feature level 4")
@@ -282,7 +285,7 @@ impl Admission<'_> {
         Ok(())
     }
 
-    /// One operation at a time has a volume, also as the source of a clone or of a kept copy.
+    /// One operation at a time has a volume, also as the source of a clone or of a kept `VolumeCopy`.
     fn wait_for_others(&self) -> Result<(), Halt> {
         let used = |record: &Record| -> Vec<VolumeName> {
             let own = record.claims.iter().map(|claim| claim.volume.clone());

@@ -1,4 +1,7 @@
 //! Decides the next step of an attempt, and builds the two transactions that end it: the switch and the rollback.
+//!
+//! The switch changes all volumes and the record together. With one write for each volume, a crash between two of them would
+//! leave a pod with volumes on two nodes, or with data of two different times.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,7 +46,7 @@ pub(crate) enum Stage {
     Filling,
     /// All that can be copied while the pods run is copied. The orders wait for [`AttemptAction::Proceed`].
     Filled,
-    /// The nodes wait until no pod has the old copies.
+    /// The nodes wait until no pod has the old data.
     Draining,
     /// The rest is copied.
     Finishing,
@@ -70,9 +73,9 @@ pub(crate) struct Users {
 #[derive(Debug)]
 pub(crate) enum AttemptAction {
     Commit(Vec<Write>),
-    /// A transaction after which the volumes name the new copies.
+    /// A transaction after which the volumes name the new data.
     Switch(Vec<Write>),
-    /// A transaction that ends the attempt and changes no copy of a volume.
+    /// A transaction that ends the attempt and leaves each volume its data.
     End(Vec<Write>),
     DeletePods(Vec<Deletion>),
     /// The volumes are locked, so the orders go on.
@@ -186,7 +189,7 @@ fn check_orders(operation: &Operation, inputs: &Inputs<'_>) -> Result<(), Abort>
             ));
         }
         if has_failed && *kind != Kind::Backup && *total > claim.bytes / 5 * 4 {
-            advice = Some(format!("if the new copy was full, {}", fix()));
+            advice = Some(format!("if the volume ran out of space, {}", fix()));
         }
     }
     match (&inputs.orders.stage, advice) {
@@ -338,7 +341,7 @@ fn switch(
     Ok(writes)
 }
 
-/// The old copy is recorded and retired, not removed: it has the writes since the last backup, and the undo needs them.
+/// The old data is recorded and retired, not removed: it has the writes since the last backup, and the undo needs them.
 fn name_new_copy(
     volume: &mut Value,
     (claim, to): (&Claim, &Location),
@@ -372,7 +375,7 @@ fn new_volume(objects: &dyn Objects, claim: &Claim, object: &Value) -> Value {
     volume
 }
 
-/// The transaction that ends an attempt before its switch: the volumes are unlocked, and the new copies will be removed.
+/// The transaction that ends an attempt before its switch: the volumes are unlocked, and the new data will be removed.
 pub(crate) fn roll_back(
     objects: &dyn Objects,
     operation: &Operation,

@@ -1,4 +1,7 @@
 //! Decides what follows an attempt: pods come back, nodes get their last orders, and records and locks go.
+//!
+//! This work is listed in the record instead of being done by the server of the attempt. That server may crash right after the
+//! switch, and a node that must retire or discard data may be away for a long time.
 
 use std::time::Duration;
 
@@ -47,7 +50,7 @@ pub(crate) fn next(
         let mut misplaced = pods::of(objects, record);
         // The successor of a pod with a `nodeName` would be misplaced again.
         misplaced.retain(|pod| pods::is_misplaced(pod, record) && !pods::is_pinned(pod));
-        // An undo finds the old copy only after its retirement.
+        // An undo finds the old data only after its retirement.
         let is_retiring = record.undo_revision().is_some() && !due(objects, record).is_empty();
         let wait = if record.pods.is_empty() && !is_retiring { SETTLE } else { START_WAIT };
         match pods::stop(&misplaced, record) {
@@ -129,7 +132,7 @@ fn is_obsolete(objects: &dyn Objects, record: &Record, leftover: &Leftover, now:
         || (is_old && Nodes::of(objects, record).named(&leftover.node).is_none())
 }
 
-/// A volume that was restored from a backup of the objects may name a copy again.
+/// A volume that was restored from a backup of the objects may name a `VolumeCopy` again.
 fn is_named(objects: &dyn Objects, record: &Record, leftover: &Leftover) -> bool {
     let Some(volume) = objects.get(VOLUMES, "", &leftover.place.volume) else { return false };
     VolumeCopy::of(&volume).as_ref() == Some(&leftover.place)

@@ -1,4 +1,4 @@
-//! Finds the nodes of volumes, and chooses the node for new copies.
+//! Finds the nodes of volumes, and chooses the node for new data.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub(crate) struct Node {
     pub(crate) is_ready: bool,
 }
 
-/// What the node for new copies must offer.
+/// What the node for new data must offer.
 pub(super) struct Needs<'a> {
     pub(super) bytes: u64,
     pub(super) pods: &'a [Value],
@@ -85,14 +85,14 @@ impl<'a> Nodes<'a> {
             .map(|object| self.node(object))
     }
 
-    /// The copy that a built-in volume names.
+    /// The `VolumeCopy` that a built-in volume names.
     pub(super) fn location(self, volume: &Value) -> Option<Location> {
         let (copy, host) = (VolumeCopy::of(volume)?.copy, directories::hostname(volume));
         let node = self.of_host(host).map_or_else(|| host.to_owned(), |node| node.name().to_owned());
         Some(Location { node, host: host.to_owned(), copy })
     }
 
-    /// Refuses to return to a kept copy that its node has removed or changed since the admission.
+    /// Refuses to return to a kept `VolumeCopy` that its node has removed or changed since the admission.
     pub(super) fn check_kept(self, claim: &Claim) -> Result<(), Failure> {
         let Origin::Kept { kept, changed, .. } = &claim.origin else { return Ok(()) };
         let place = claim.place(kept);
@@ -170,7 +170,7 @@ impl Node {
         Location { node: self.name().to_owned(), host: self.host().to_owned(), copy: Some(CopyId::new(copy)) }
     }
 
-    /// Why the node cannot take the copies and their pods.
+    /// Why the node cannot take the volumes and their pods.
     pub(super) fn obstacle(&self, needs: &Needs<'_>, taken: &Taken) -> Option<String> {
         if !self.is_ready {
             return Some("it is not Ready".to_owned());
@@ -220,7 +220,7 @@ impl Node {
 }
 
 impl Taken {
-    /// Counts the volumes, and the copies that running operations fill.
+    /// Counts the volumes, and the new data that running operations fill.
     pub(super) fn of<'a>(objects: &dyn Objects, records: impl Iterator<Item = &'a Record>) -> Self {
         let mut taken = Self(BTreeMap::new());
         for volume in

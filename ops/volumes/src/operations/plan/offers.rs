@@ -1,7 +1,7 @@
 //! Describes the volumes of a restore or a recovery to the crate `restore-plan`, which chooses their data.
 //!
 //! A directory exists on each server, so each server offers its best backups. The leader takes the best offer, and compares it
-//! with the copies on the nodes.
+//! with the data on the nodes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -48,7 +48,7 @@ pub(crate) fn states(objects: &dyn Objects, record: &Record) -> Vec<VolumeStates
     record.claims.iter().map(of_claim).collect()
 }
 
-/// The copies in use whose nodes must say when they were last changed, each with the name of its claim and volume.
+/// Each `VolumeCopy` in use whose node must say when it was last changed, with the name of its claim and volume.
 pub(crate) fn in_use(objects: &dyn Objects, record: &Record) -> Vec<(String, VolumeName, Location)> {
     let candidate = |(states, claim): (VolumeStates, &Claim)| {
         states

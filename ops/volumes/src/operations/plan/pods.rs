@@ -1,4 +1,7 @@
 //! Finds the pods of claims, and decides how one is stopped and whether it must be created again.
+//!
+//! A pod without a controller is saved in the record before it is deleted. Otherwise a server that crashes after the deletion
+//! would lose the only definition of that pod.
 
 use std::collections::BTreeSet;
 

@@ -29,7 +29,7 @@ pub fn claims_on(objects: &dyn Objects, host: Option<&str>) -> BTreeMap<String, 
 /// A volume of a host that [`claims_on`] leaves out.
 #[derive(Debug)]
 pub struct LeftBehind {
-    /// Its name, the reason, and the next step.
+    /// The name of the volume, why it is left behind, and the next step for the user.
     pub text: String,
     /// Whether its data stays after a drain of the node.
     pub is_lasting: bool,
@@ -86,7 +86,7 @@ fn is_bound(claim: &Value, volume: &Value) -> bool {
         && str_at(claim, "spec.volumeName") == objects::name(volume)
 }
 
-/// Whether a volume names this copy.
+/// Whether a volume names this `VolumeCopy`.
 pub(super) fn names(volume: &Value, location: &Location) -> bool {
     directories::hostname(volume) == location.host
         && VolumeCopy::of(volume).is_some_and(|place| place.copy == location.copy)

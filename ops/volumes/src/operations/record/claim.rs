@@ -1,4 +1,4 @@
-//! One claim of an operation: the copy that it has, the copy that it gets, and where the data for that comes from.
+//! One claim of an operation: the `VolumeCopy` that it has, the one that it gets, and where the data for that comes from.
 
 use api_objects::copies::VolumeCopy;
 use api_objects::ids::{ClaimUid, CopyId, SnapshotId, VolumeName};
@@ -19,7 +19,7 @@ pub struct Claim {
     /// The volume whose earlier data is restored, or which is cloned; by default that of the claim.
     #[serde(skip_serializing_if = "is_default")]
     pub source: VolumeName,
-    /// The copies of that volume until the moment of a restore. Without them, only its backups count.
+    /// The data that this volume has had until the moment of a restore. Without it, only its backups count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub then: Option<Lineage>,
     /// Keeps the operation away from a claim that was created again with this name.
@@ -31,19 +31,19 @@ pub struct Claim {
     /// The size of its volume.
     #[serde(skip_serializing_if = "is_default")]
     pub bytes: u64,
-    /// The file system of the new copy.
+    /// The file system of the new `VolumeCopy`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_system: Option<String>,
-    /// The copy that the volume names; `None` if the operation creates the volume.
+    /// The `VolumeCopy` that the volume names; `None` if the operation creates the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<Location>,
-    /// Whether the node of that copy counts as lost, and gets no order.
+    /// Whether the node of that `VolumeCopy` counts as lost, and gets no order.
     #[serde(skip_serializing_if = "is_default")]
     pub is_lost: bool,
-    /// The copy that the volume names afterwards.
+    /// The `VolumeCopy` that the volume names afterwards.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<Location>,
-    /// Where the data for that copy comes from.
+    /// Where the data for that `VolumeCopy` comes from.
     #[serde(flatten)]
     pub origin: Origin,
 }
@@ -59,18 +59,18 @@ pub enum Origin {
         /// The instant that it shows.
         time: Timestamp,
     },
-    /// A copy that no volume names. On the node of its own volume, that volume names it again. Otherwise it is copied.
+    /// A `VolumeCopy` that no volume names. On the node of its own volume, that volume names it again. Otherwise it is copied.
     Kept {
-        /// The copy.
+        /// Where a node keeps the data.
         kept: Location,
-        /// As in [`restore_plan::Held`].
+        /// The last change of the files, as in [`restore_plan::Held`].
         changed: Option<Timestamp>,
         /// The instant that it shows.
         time: Timestamp,
     },
     /// The source of a clone.
     Clone {
-        /// The copy of that volume.
+        /// The `VolumeCopy` of that volume.
         original: Location,
     },
     /// The claim has the data of the moment already.
@@ -82,12 +82,12 @@ pub enum Origin {
     Own {},
 }
 
-/// A copy of a volume on a node.
+/// A `VolumeCopy` of a volume on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Location {
     /// The name of the node.
     pub node: String,
-    /// Its host name label.
+    /// The host name label of the node, by which a PersistentVolume refers to it.
     pub host: String,
     /// As in [`VolumeCopy`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,12 +112,12 @@ impl Claim {
         VolumeCopy { volume: self.volume.clone(), copy: location.copy.clone() }
     }
 
-    /// Whether the volume names a kept copy again, so that nothing is copied.
+    /// Whether the volume names a kept `VolumeCopy` again, so that nothing is copied.
     pub(in crate::operations) fn returns_to_kept(&self) -> bool {
         matches!(&self.origin, Origin::Kept { kept, .. } if self.source == self.volume && self.to.as_ref() == Some(kept))
     }
 
-    /// The copy that the attempt fills, with its node. Only this one may be discarded.
+    /// The `VolumeCopy` that the attempt fills, with its node. Only this one may be discarded.
     pub(in crate::operations) fn target(&self) -> Option<(&str, Target)> {
         let to = self.to.as_ref().filter(|_| !self.returns_to_kept())?;
         Some((
@@ -126,7 +126,7 @@ impl Claim {
         ))
     }
 
-    /// The old copy, if its node takes orders.
+    /// The old `VolumeCopy`, if its node takes orders.
     pub(in crate::operations) fn reachable(&self) -> Option<&Location> {
         self.from.as_ref().filter(|_| !self.is_lost)
     }

@@ -100,7 +100,7 @@ pub struct Search {
     /// The claims that stay untouched because no earlier state of them exists.
     #[serde(skip_serializing_if = "is_default")]
     pub skipped: Vec<String>,
-    /// A restore of this revision gives the volumes the copies back that this operation replaces.
+    /// A restore of this revision gives the volumes the data back that this operation replaces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo_revision: Option<u64>,
 }
@@ -151,7 +151,7 @@ impl Request {
         }
     }
 
-    /// As [`Self::search`].
+    /// The same as [`Self::search`], for a caller that changes the result.
     pub fn search_mut(&mut self) -> Option<&mut Search> {
         match self {
             Self::Restore(Restore { search, .. }) | Self::Recover(Recover { search, .. }) => Some(search),

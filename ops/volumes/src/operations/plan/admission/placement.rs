@@ -16,7 +16,7 @@ use crate::operations::plan::{pods, volumes};
 use crate::operations::record::{Claim, Kind, Location, Origin, Phase};
 
 impl Admission<'_> {
-    /// Chooses the nodes of the new copies. A restored volume stays on its node, and all others go to one node.
+    /// Chooses the nodes for the new data. A restored volume stays on its node, and all others go to one node.
     pub(super) fn place(&mut self) -> Result<(), Halt> {
         let pods =
             if self.record.kind() == Kind::Clone { Vec::new() } else { pods::of(self.objects, &self.record) };
