@@ -14,7 +14,7 @@ use crate::volumes::VolumeError;
 pub(super) enum OrderError {
     #[error("the node has received no order that it knows; upgrade it to the version of the servers")]
     Unknown,
-    #[error("{directory:?} is not the name of a copy of a volume")]
+    #[error("{directory:?} is not a valid name for the data of a volume")]
     InvalidPlace { directory: String },
     #[error("the order must name each of its volumes once")]
     InvalidVolumes,
@@ -46,7 +46,7 @@ pub(super) enum OrderError {
     Containers(RuntimeError),
     #[error("cannot start the process that copies the files: {0}")]
     Spawn(io::Error),
-    /// The worker has failed, with its own text.
+    /// The `Worker` has failed, with its own text.
     #[error("{0}")]
     Worker(String),
     #[error("the process that copies the files has not answered for {} s; check the disk of the node", .0.as_secs())]

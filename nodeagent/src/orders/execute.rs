@@ -1,4 +1,7 @@
 //! Checks each order against the volume and its pods, gives it a turn, and runs its steps.
+//!
+//! An order can arrive late, from a server whose attempt has been given up. Before the node replaces or discards data, it
+//! therefore reads the volume itself and looks for pods that have the data. If the API does not answer, the data stays.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -32,14 +35,14 @@ use crate::volumes::copies::{self, CopyLock, Opened};
 
 /// Orders that run or wait. Servers send a few for each operation.
 const ORDERS_MAX: usize = 256;
-/// Workers for backups, for restores and for sending. Each may take 300 MB. Every kind has its own turns, so that none starves
+/// Processes for backups, for restores and for sending. Each may take 300 MB. Every kind has its own turns, so that none starves
 /// another.
 const WORKERS_MAX: usize = 2;
 /// Backups of volumes that hold at most this much have one further turn, so that they need not wait for two large ones.
 const SMALL_BYTES_MAX: u64 = 1 << 30;
-/// Workers that receive, and need little memory. They never wait for a turn: the sender has one, for which others wait.
+/// Processes that receive, and need little memory. They never wait for a turn: the sender has one, for which others wait.
 const RECEIVERS_MAX: usize = 64;
-/// Pause between two looks for the pods of a copy. It adds to the downtime of a move.
+/// Pause between two looks for the pods of a `VolumeCopy`. It adds to the downtime of a move.
 const IDLE_POLL: Duration = Duration::from_millis(100);
 
 /// The orders of one agent.
@@ -78,7 +81,7 @@ impl Orders {
         let work = |order: Order, mut link: Link| async move {
             let (lost, mut pause) = (link.lost.clone(), None);
             let result = lost.run_until_cancelled(Box::pin(self.execute(order, &mut link, &mut pause))).await;
-            // The worker has ended. The server learns the result when the pods have continued and their hooks have run.
+            // The `Worker` has ended. The server learns the result when the pods have continued and their hooks have run.
             let report = match &mut pause {
                 Some(pause) => pause.end().await.map(Some),
                 None => Ok(None),
@@ -134,7 +137,7 @@ impl Orders {
                 let sent = work(link, &job, Holder::Node(pause.insert(Pause::new(subject).await?))).await;
                 drop(opened);
                 if let Err(error) = copies::lock(&self.shared, &place).await.give_back().await {
-                    tracing::debug!(%error, "failed to set a kept copy aside again, which the sweep repeats");
+                    tracing::debug!(%error, "failed to set kept data aside again, which the sweep repeats");
                 }
                 sent
             }
@@ -151,7 +154,7 @@ impl Orders {
                 self.unneeded(&subject, &place).await?.retire().await?;
                 // An undo may follow at once. The periodic report repeats this.
                 if let Err(error) = copies::deleted::report(&self.shared).await {
-                    tracing::debug!(%error, "failed to report a retired copy");
+                    tracing::debug!(%error, "failed to report retired data");
                 }
                 Ok(Outcome::default())
             }
@@ -179,7 +182,7 @@ impl Orders {
         Ok(Outcome { last_change: copies::last_change(opened).await, ..Outcome::default() })
     }
 
-    /// Waits for the other orders that back up, fill or remove the copies, such as an attempt whose server is gone.
+    /// Waits for the other orders that back up, fill or remove the same data, such as an attempt whose server is gone.
     async fn exclude(&self, subject: &Subject) -> Vec<KeyedGuard> {
         let mut guards = Vec::new();
         for place in &subject.places {
@@ -205,7 +208,7 @@ impl Orders {
         work(link, &job, Holder::Node(pause)).await
     }
 
-    /// Creates a copy, and has a worker write its files. No pod can get the copy before it is complete.
+    /// Creates a `VolumeCopy`, and has a `Worker` write its files. No pod can get it before it is complete.
     async fn fill(
         &self,
         link: &mut Link,
@@ -234,7 +237,7 @@ impl Orders {
         Ok(outcome)
     }
 
-    /// Opens the copy that a volume names. A volume that no pod has used yet gets an empty one.
+    /// Opens the `VolumeCopy` that a volume names. A volume that no pod has used yet gets an empty one.
     async fn open(&self, place: &VolumeCopy) -> Result<Opened, OrderError> {
         let lock = copies::lock(&self.shared, place).await;
         let volume =
@@ -242,7 +245,7 @@ impl Orders {
         if VolumeCopy::of(&volume).as_ref() != Some(place) {
             return Err(OrderError::NotNamed { directory: place.directory() });
         }
-        // A copy that came back now would not be set aside again, and an undelete would not find it.
+        // A `VolumeCopy` that came back now would not be set aside again, and an undelete would not find it.
         if directories::is_released(&volume, &self.shared.options.node_name) {
             return Err(OrderError::Deleted { volume: place.volume.clone() });
         }
@@ -255,7 +258,7 @@ impl Orders {
         lock.open().await?.ok_or_else(|| OrderError::Missing { volume: place.volume.clone() })
     }
 
-    /// Opens a copy that no volume names. One that was replaced while this node was away has no time of its last change.
+    /// Opens a `VolumeCopy` that no volume names. One that was replaced while this node was away has no time of its last change.
     async fn open_kept(
         &self,
         subject: &Subject,
@@ -270,7 +273,8 @@ impl Orders {
         opened.ok_or_else(|| OrderError::NotKept { directory: place.directory() })
     }
 
-    /// Locks a copy that may be replaced or removed: no pod has it, and the server confirms that its volume does not name it.
+    /// Locks a `VolumeCopy` that may be replaced or removed: no pod has it, and the server confirms that its volume does not name
+    /// it.
     async fn unneeded(&self, subject: &Subject, place: &VolumeCopy) -> Result<CopyLock<'_>, OrderError> {
         let (lock, directory) = (copies::lock(&self.shared, place).await, place.directory());
         let (client, volumes) = (self.shared.objects.client(), Resource::of::<PersistentVolume>());
@@ -289,7 +293,7 @@ impl Orders {
         }
     }
 
-    /// Waits until no pod has the copy, and no container of a pod that had it runs.
+    /// Waits until no pod has the `VolumeCopy`, and no container of a pod that had it runs.
     async fn await_idle(&self, subject: &Subject, place: &VolumeCopy) -> Result<(), OrderError> {
         let mut seen = BTreeSet::new();
         loop {
@@ -306,7 +310,7 @@ impl Orders {
     }
 }
 
-/// The copies of an order, in ascending order.
+/// The `VolumeCopy` of each volume of an order, in ascending order.
 fn places(order: &Order) -> Result<Vec<VolumeCopy>, OrderError> {
     let mut places = match order {
         Order::Backup(sources) => sources.iter().map(|source| source.place.clone()).collect(),
@@ -342,7 +346,7 @@ fn scratch(opened: &Opened) -> Scratch {
     Scratch { directory: opened.host_scratch.clone(), bytes_max: opened.host_scratch_bytes }
 }
 
-/// Runs a worker to its end. Dropping the future kills it.
+/// Runs a `Worker` to its end. Dropping the future kills it.
 async fn work(link: &mut Link, job: &Job, holder: Holder<'_>) -> Result<Outcome, OrderError> {
     let Worker { mut input, mut output, mut process } =
         Worker::spawn(job).await.map_err(OrderError::Spawn)?;

@@ -1,7 +1,7 @@
 //! Keeps the files of volumes from changing for a moment: runs the pre hooks of their pods, freezes the pods, and undoes both.
 //!
 //! No failure leaves a pod frozen. The pause is a task of its own, which outlasts its order. A shell thaws the pods when the
-//! agent dies or hangs. The next agent thaws them too, and runs the post hooks that are due. After the post hooks, images
+//! agent dies or hangs. The next agent thaws them too, and runs the post hooks that are due. After the post hooks, volume files
 //! are thawed as well: a pod that has ended since its pre hook cannot undo an `fsfreeze`.
 
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ const FREEZE_MAX: Duration = Duration::from_secs(10);
 /// The same after a pre hook. If that has frozen the file system, a process that writes stops only inside its system call.
 const FREEZE_AFTER_HOOK_MAX: Duration = Duration::from_secs(2);
 const FREEZE_POLL: Duration = Duration::from_millis(2);
-/// The time by which the limit of the agent exceeds that of the worker, and the limit of the shell that of the agent.
+/// The time by which the limit of the agent exceeds that of the `Worker`, and the limit of the shell that of the agent.
 const MARGIN: Duration = Duration::from_secs(5);
 /// Waits for the end of its input, at most for `$1` seconds, and writes `$2` to the files that follow. It ignores the signals
 /// with which a service manager ends the remaining processes of a service.
@@ -56,7 +56,7 @@ pub(super) struct Subject {
 /// The pause of one order. Dropping it ends the pause.
 pub(super) struct Pause {
     subject: Subject,
-    /// Whether the worker expects a pre hook, and therefore writes nothing to the file systems of the volumes.
+    /// Whether the `Worker` expects a pre hook, and therefore writes nothing to the file systems of the volumes.
     expects_hook: bool,
     released: CancellationToken,
     task: Option<JoinHandle<Result<Report, OrderError>>>,
@@ -72,7 +72,7 @@ pub(super) struct Report {
 /// A pod of the volumes.
 struct Member {
     uid: String,
-    /// `None` if the pod has no worker.
+    /// `None` if the agent has no task for the pod.
     pod: Option<Arc<Pod>>,
     freezer: Option<Freezer>,
     /// The pre hook has succeeded.
@@ -89,7 +89,7 @@ struct Frozen {
 }
 
 impl Subject {
-    /// The uids of the pods that have one of the copies.
+    /// The uids of the pods that have the data of one of the volumes.
     pub(super) async fn uids(&self) -> Result<BTreeSet<String>, OrderError> {
         let (shared, places) = (Arc::clone(&self.shared), self.places.clone());
         let search = move || {

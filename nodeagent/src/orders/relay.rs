@@ -1,4 +1,4 @@
-//! Passes frames between a worker and the server, and answers the worker's request for a pause.
+//! Passes frames between a `Worker` and the server, and answers the `Worker`'s request for a pause.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::SemaphorePermit;
@@ -10,7 +10,7 @@ use super::error::OrderError;
 use super::pause::Pause;
 use super::stream::{Link, SILENCE_MAX};
 
-/// Who keeps the files from changing when the worker asks for that.
+/// Who keeps the files from changing when the `Worker` asks for that.
 pub(super) enum Holder<'a> {
     /// The node pauses the pods.
     Node(&'a mut Pause),
@@ -18,7 +18,7 @@ pub(super) enum Holder<'a> {
     Server(Option<SemaphorePermit<'a>>),
 }
 
-/// Relays until the last message of the worker. `None` if its output ends without one.
+/// Relays until the last message of the `Worker`. `None` if its output ends without one.
 pub(super) async fn run(
     link: &mut Link,
     (input, output): (&mut (impl AsyncWrite + Unpin), &mut (impl AsyncRead + Unpin)),
@@ -27,7 +27,7 @@ pub(super) async fn run(
     let Link { to_server, for_worker, to_worker, .. } = link;
     let down = async {
         while let Some(frame) = for_worker.recv().await {
-            // The output of a worker that has ended says why.
+            // The output of a `Worker` that has ended says why.
             let _ = frame.write(input).await;
         }
     };

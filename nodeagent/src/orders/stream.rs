@@ -11,7 +11,7 @@ use volume_data::orders::{Message, Order, Outcome, Progress};
 
 use super::error::OrderError;
 
-/// Silence after which the other side counts as gone. Servers and workers send something every few seconds.
+/// Silence after which the other side counts as gone. Servers and `Worker` processes send something every few seconds.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Silence of the node after which it repeats its progress.
 const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -19,7 +19,7 @@ const HEARTBEAT: Duration = Duration::from_secs(2);
 const LINGER: Duration = Duration::from_secs(10);
 /// Frames that wait for the server: a whole file of a repository, so that the end of a pause need not wait behind it.
 const OUTGOING_MAX: usize = 16;
-/// Frames that wait for the worker. Further ones wait in the network.
+/// Frames that wait for the `Worker`. Further ones wait in the network.
 const INCOMING_MAX: usize = 2;
 
 /// The stream as the work of an order sees it.

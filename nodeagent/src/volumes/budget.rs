@@ -1,4 +1,7 @@
 //! Bounds the size of the files that the agent generates for the volumes of a pod.
+//!
+//! These files count against none of the pod's limits, and each item can repeat a key of 1 MiB. Without a bound, one small pod
+//! could exhaust the memory of the agent or of the node.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

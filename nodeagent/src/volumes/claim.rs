@@ -80,12 +80,12 @@ pub fn source_name(pod_dir: &Path, volume: &str) -> PathBuf {
     ClaimFiles { pod_dir, name: volume }.get(Record::Volume).unwrap_or_else(|| volume.into())
 }
 
-/// The copy of a built-in volume that a pod has as its volume of this name. Earlier versions have not recorded it.
+/// The `VolumeCopy` of a built-in volume that a pod has as its volume of this name. Earlier versions have not recorded it.
 pub fn place(pod_dir: &Path, volume: &str) -> Option<VolumeCopy> {
     ClaimFiles { pod_dir, name: volume }.place()
 }
 
-/// The uids of the pods that have a copy of a built-in volume, whether or not their objects exist.
+/// The uids of the pods that have a `VolumeCopy` of a built-in volume, whether or not their objects exist.
 pub fn pods_with(shared: &Shared, place: &VolumeCopy) -> std::io::Result<BTreeSet<String>> {
     let files = Path::new(directories::ROOT).join(place.files());
     layout::pods_with(&shared.options.pods_dir.join("pods"), place, &files)
@@ -135,8 +135,8 @@ async fn set_up(request: Request<'_>) -> Result<(), VolumeError> {
 
 /// Sets up a volume of the built-in provisioner.
 ///
-/// An operation locks the volume, and then asks the node which pods have the copy. That question takes the lock of the copy, so
-/// either it finds the record of this pod, or the pod finds the volume locked.
+/// An operation locks the volume, and then asks the node which pods have the `VolumeCopy`. That question takes the lock of that
+/// data, so either it finds the record of this pod, or the pod finds the volume locked.
 async fn of_copy(request: Request<'_>, place: &VolumeCopy) -> Result<(), VolumeError> {
     let (files, lock) = (files(&request), copies::lock(request.context.shared, place).await);
     let (claim, volume) = bound_volume(&request).await?;
@@ -329,7 +329,7 @@ fn check_kept(claim: &Value) -> Result<(), ClaimError> {
     Err(ClaimError::Deleted { claim: str_at(claim, "metadata.name").to_owned() })
 }
 
-/// A further pod gets a copy only while its volume names it and no operation has stopped the pods of the volume.
+/// A further pod gets a `VolumeCopy` only while its volume names it and no operation has stopped the pods of the volume.
 fn check_copy(volume: &Value, place: &VolumeCopy) -> Result<(), ClaimError> {
     if let Some(operation) = directories::annotation(volume, LOCK) {
         return Err(ClaimError::Locked { operation: operation.to_owned() });

@@ -1,8 +1,9 @@
-//! The data of the built-in volumes on this node: creates, mounts, enlarges and removes their copies. `api_objects::copies`
-//! describes which copy a volume names.
+//! The data of the built-in volumes on this node: creates, mounts, enlarges and removes it. `api_objects::copies`
+//! describes which `VolumeCopy` a volume names.
 //!
-//! Each change needs the lock of the copy, and runs to its end even if the caller is cancelled. This module never asks whether
-//! a pod may have a copy. It only refuses to remove one that a pod has ever had, and to replace a missing one by an empty one.
+//! Each change needs the lock of the `VolumeCopy`, and runs to its end even if the caller is cancelled. This module never asks
+//! whether a pod may have the data. It only refuses to remove one that a pod has ever had, and to replace a missing one by an
+//! empty one.
 
 mod changed;
 pub mod deleted;
@@ -47,14 +48,14 @@ const ALLOCATION: &str = "copies";
 /// Pause between two looks at the disk while a directory is filled. A fast disk takes 100 MB in that time.
 const ROOM_POLL: Duration = Duration::from_millis(50);
 
-/// The lock of a copy, which need not exist.
+/// The lock of a `VolumeCopy`, which need not exist.
 pub struct CopyLock<'a> {
     shared: &'a Shared,
     directory: CopyDirectory,
     guard: KeyedGuard,
 }
 
-/// A copy on this node.
+/// A `VolumeCopy` on this node.
 #[derive(Clone, Debug)]
 pub struct Listed {
     pub place: VolumeCopy,
@@ -63,7 +64,7 @@ pub struct Listed {
     pub image: Option<ListedImage>,
 }
 
-/// The image of a copy.
+/// The volume file of a `VolumeCopy`.
 #[derive(Clone, Copy, Debug)]
 pub struct ListedImage {
     /// The size of its volume.
@@ -72,7 +73,7 @@ pub struct ListedImage {
     pub holes: u64,
 }
 
-/// An image whose file system a hook may freeze. While this value lives, it stays mounted, and the sweep leaves it alone.
+/// A volume file whose file system a hook may freeze. While this value lives, it stays mounted, and the sweep leaves it alone.
 pub struct Freezable {
     path: PathBuf,
     _lease: Lease,
@@ -85,7 +86,7 @@ impl Freezable {
         has_image(place).then(|| Self { _lease: Lease::take(&path), path })
     }
 
-    /// Thaws the file system if it is frozen. Needs no lock of the copy.
+    /// Thaws the file system if it is frozen. Needs no lock of the `VolumeCopy`.
     pub async fn thaw(self) {
         let thaw = move || {
             image::thaw(&self.path);
@@ -95,7 +96,7 @@ impl Freezable {
     }
 }
 
-/// Waits for the lock of a copy. A task must not take it twice.
+/// Waits for the lock of a `VolumeCopy`. A task must not take it twice.
 pub async fn lock<'a>(shared: &'a Shared, place: &VolumeCopy) -> CopyLock<'a> {
     let guard = shared.locks.lock(&format!("{ALLOCATION}/{}", place.directory())).await;
     CopyLock { shared, directory: directory(&shared.options.pods_dir, place.clone()), guard }
@@ -129,7 +130,7 @@ impl CopyLock<'_> {
         Ok(path)
     }
 
-    /// Mounts the present copy, the deleted one, or a new one if the volume never had data.
+    /// Mounts the present `VolumeCopy`, the deleted one, or a new one if the volume never had data.
     async fn provide(&self, volume: &Value) -> Result<(), VolumeError> {
         let own = volume.clone();
         let stage = self.run(move |copy| {
@@ -153,7 +154,7 @@ impl CopyLock<'_> {
             .await
     }
 
-    /// Opens a complete copy for a worker. `None` if the node does not have it.
+    /// Opens a complete `VolumeCopy` for a `Worker`. `None` if the node does not have it.
     pub async fn open(&self) -> Result<Option<Opened>, VolumeError> {
         if matches!(self.run(CopyDirectory::stage).await?, Stage::Absent | Stage::Incomplete) {
             return Ok(None);
@@ -162,8 +163,8 @@ impl CopyLock<'_> {
         self.lease().await.map(Some)
     }
 
-    /// Opens a deleted or retired copy for a worker, if it was last changed at this time. [`Self::give_back`] or else the sweep
-    /// sets it aside again.
+    /// Opens a deleted or retired `VolumeCopy` for a `Worker`, if it was last changed at this time. [`Self::give_back`] or else
+    /// the sweep sets it aside again.
     pub async fn open_kept(&self, last_change: Timestamp) -> Result<Option<Opened>, VolumeError> {
         if self.run(move |copy| copy.borrow(last_change)).await? { self.open().await } else { Ok(None) }
     }
@@ -173,8 +174,8 @@ impl CopyLock<'_> {
         self.run(CopyDirectory::give_back).await.map(drop)
     }
 
-    /// Creates an empty copy, which no pod gets before [`Self::complete`]. It replaces an incomplete one, a complete one only
-    /// with `replace`, and never one that a pod has had.
+    /// Creates an empty `VolumeCopy`, which no pod gets before [`Self::complete`]. It replaces an incomplete one, a complete one
+    /// only with `replace`, and never one that a pod has had.
     pub async fn create(
         &self,
         bytes: u64,
@@ -193,34 +194,34 @@ impl CopyLock<'_> {
         self.lease().await
     }
 
-    /// Writes the files of a new copy to the disk, and permits its use.
+    /// Writes the files of a new `VolumeCopy` to the disk, and permits its use.
     pub async fn complete(&self, opened: Opened) -> Result<(), VolumeError> {
         self.run(move |copy| copy.complete().map(|()| drop(opened))).await
     }
 
-    /// Removes a copy that no pod has ever had, if it exists.
+    /// Removes a `VolumeCopy` that no pod has ever had, if it exists.
     pub async fn discard(&self) -> Result<(), VolumeError> {
         self.run(CopyDirectory::discard).await
     }
 
-    /// Keeps a copy like the data of a deleted volume, if it exists.
+    /// Keeps a `VolumeCopy` like the data of a deleted volume, if it exists.
     pub async fn retire(&self) -> Result<(), VolumeError> {
         self.run(|copy| copy.retire(Timestamp::now().as_second())).await
     }
 
-    /// Keeps the copy of a deleted volume, if it exists.
+    /// Keeps the `VolumeCopy` of a deleted volume, if it exists.
     pub async fn set_aside(&self, volume: Value) -> Result<(), VolumeError> {
         self.run(move |copy| copy.set_aside(&volume, Timestamp::now().as_second())).await
     }
 
-    /// Enlarges an image for a volume of `bytes`. A directory needs nothing.
+    /// Enlarges a volume file for a volume of `bytes`. A directory needs nothing.
     pub async fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
         let Some(length) = self.run(move |copy| copy.length_for(bytes)).await? else { return Ok(()) };
         self.allocate(length).await?;
         self.run(move |copy| copy.grow(bytes)).await
     }
 
-    /// Tries an enlargement that is due, and returns whether only the pods that have the copy prevent it.
+    /// Tries an enlargement that is due, and returns whether only the pods that have the `VolumeCopy` prevent it.
     pub async fn grows_only_without_its_pods(&self, bytes: u64) -> bool {
         matches!(self.run(move |copy| copy.length_for(bytes)).await, Ok(Some(_)))
             && self.is_used_by_pods().await.unwrap_or(false)
@@ -242,21 +243,21 @@ impl CopyLock<'_> {
 
     async fn mount(&self) -> Result<(), VolumeError> {
         self.run(CopyDirectory::unmount_if_broken).await?;
-        // A mounted image is usable with the few holes that it may have, also on a full disk.
+        // A mounted volume file is usable with the few holes that it may have, also on a full disk.
         if !self.directory.is_mounted() {
             self.allocate(0).await?;
         }
         self.run(CopyDirectory::mount).await
     }
 
-    /// Gives an image at least this length, and fills its holes.
+    /// Gives a volume file at least this length, and fills its holes.
     async fn allocate(&self, length: u64) -> Result<(), VolumeError> {
         let Some((present, allocated)) = self.directory.extent() else { return Ok(()) };
         let missing = length.max(present) - allocated;
         if missing == 0 {
             return Ok(());
         }
-        // Filling the holes of an image in use matters more than the distance to the threshold.
+        // Filling the holes of a volume file in use matters more than the distance to the threshold.
         let is_urgent = length <= present && (missing <= geometry::MIB || self.directory.is_mounted());
         let _room = self.make_room(if is_urgent { 0 } else { missing }).await?;
         self.run(move |copy| copy.allocate(length)).await
@@ -269,7 +270,7 @@ impl CopyLock<'_> {
         }
         let gauge = Gauge::new(self.shared).await;
         let guard = self.shared.locks.lock(ALLOCATION).await;
-        // The holes that fstrim has made in mounted images are filled with the next sweep.
+        // The holes that fstrim has made in mounted volume files are filled with the next sweep.
         let is_mounted = |copy: &&Listed| directory(Path::new(""), copy.place.clone()).is_mounted();
         let holes: u64 = list()
             .unwrap_or_default()
@@ -323,12 +324,13 @@ impl CopyLock<'_> {
     }
 }
 
-/// The time after which no file of a copy has changed. `None` if that is unknown.
+/// The time after which no file of a `VolumeCopy` has changed. `None` if that is unknown.
 pub async fn last_change(opened: Opened) -> Option<Timestamp> {
     tokio::task::spawn_blocking(move || changed::walk(&opened.files)).await.ok().flatten()
 }
 
-/// Returns when a copy of `bytes` that is being filled must take no more of the disk. An image already has its space.
+/// Returns when a `VolumeCopy` of `bytes` that is being filled must take no more of the disk. A volume file already has its
+/// space.
 pub async fn overflow(shared: &Shared, place: &VolumeCopy, bytes: u64) -> VolumeError {
     if has_image(place) {
         return std::future::pending().await;
@@ -348,8 +350,8 @@ async fn exhausted(mut read: impl FnMut() -> Room, bytes: u64) -> CopyError {
     CopyError::NoRoom { needed, available: room.available, kept: room.kept() }
 }
 
-/// Removes what interrupted work has left, unmounts idle images, and fills the holes of the others. Copies that are locked
-/// are left for the next call.
+/// Removes what interrupted work has left, unmounts idle volume files, and fills the holes of the others. Directories that are
+/// locked are left for the next call.
 pub async fn sweep(shared: &Shared) -> io::Result<()> {
     let files = deleted::on_disk(|root| root.files()).await?;
     let places = files.iter().filter_map(|file| VolumeCopy::parse(file.strip_prefix(NEW).unwrap_or(file)));
@@ -364,7 +366,7 @@ pub async fn sweep(shared: &Shared) -> io::Result<()> {
             if is_unbuilt {
                 copy.remove_unbuilt()?;
             }
-            // The table is older than the lock, so only a new one can show that the copy is idle.
+            // The table is older than the lock, so only a new one can show that the `VolumeCopy` is idle.
             copy.sweep(|| Ok(copy.is_bound_in(&mounts) || copy.is_used_by_pods()?))
         });
         result = result.and(swept.await);
@@ -382,7 +384,7 @@ pub async fn sweep(shared: &Shared) -> io::Result<()> {
     result.map_err(io::Error::other)
 }
 
-/// The copies that are neither deleted nor retired. Blocks briefly.
+/// Each `VolumeCopy` that is neither deleted nor retired. Blocks briefly.
 pub fn list() -> io::Result<Vec<Listed>> {
     let listed = |place: VolumeCopy| {
         let copy = directory(Path::new(""), place);
@@ -394,7 +396,7 @@ pub fn list() -> io::Result<Vec<Listed>> {
     Ok(VolumeRoot(Path::new(ROOT)).places()?.into_iter().map(listed).collect())
 }
 
-/// Whether a copy has an image, and therefore a file system of its own.
+/// Whether a `VolumeCopy` has a volume file, and therefore a file system of its own.
 pub fn has_image(place: &VolumeCopy) -> bool {
     directory(Path::new(""), place.clone()).extent().is_some()
 }
@@ -405,7 +407,7 @@ pub async fn missing_disk(shared: &Shared) -> Option<String> {
     tokio::task::spawn_blocking(move || disk.0()).await.ok()?.err()
 }
 
-/// The space that the files of a copy take at most, if that is known without reading them. Blocks briefly.
+/// The space that the files of a `VolumeCopy` take at most, if that is known without reading them. Blocks briefly.
 pub fn used_bytes(shared: &Shared, place: &VolumeCopy) -> Option<u64> {
     let copy = directory(Path::new(""), place.clone());
     match copy.extent() {
@@ -420,7 +422,7 @@ pub fn obstacle_to_sized_volumes() -> Option<&'static str> {
     image::obstacle(Path::new(ROOT), rustix::process::geteuid().is_root())
 }
 
-/// What the node reports. `loose` is the space that deleted copies and plain directories take.
+/// What the node reports. `loose` is the space that deleted data and plain directories take.
 pub fn space(room: Room, copies: &[Listed], loose: u64) -> Space {
     let images = || copies.iter().filter_map(|copy| copy.image);
     let free =
@@ -429,7 +431,7 @@ pub fn space(room: Room, copies: &[Listed], loose: u64) -> Space {
     Space { bytes, has_images: image::support(Path::new(ROOT)).obstacle.is_none(), is_advisory: false }
 }
 
-/// Unmounts all images, which frees their loop devices. No agent may run.
+/// Unmounts all volume files, which frees their loop devices. No agent may run.
 pub fn unmount_all() -> Result<(), VolumeError> {
     for file in VolumeRoot(Path::new(ROOT)).files().map_err(VolumeError::io("read", ROOT.as_ref()))? {
         let Some(place) = VolumeCopy::parse(file.strip_prefix(NEW).unwrap_or(&file)) else { continue };

@@ -69,7 +69,7 @@ pub(super) async fn if_due<F: Future<Output = Result<(), ExpansionError>>>(
     Ok(())
 }
 
-/// Enlarges the copy of a built-in volume that a pod has mounted, if that is due. The caller does not hold its lock.
+/// Enlarges the `VolumeCopy` of a built-in volume that a pod has mounted, if that is due. The caller does not hold its lock.
 pub(super) async fn of_copy(request: Request<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
     let Some(place) = VolumeCopy::of(volume).filter(|place| place.copy.is_some()) else { return Ok(()) };
     if_due(request, (claim, volume), |bytes| grow_copy(request.context.shared, &place, volume, bytes)).await

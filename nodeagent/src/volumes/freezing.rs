@@ -1,9 +1,9 @@
 //! Keeps a snapshot of the virtual machine from hanging it.
 //!
 //! Before a snapshot, qemu-ga freezes all mounts, and before version 10.0 simply in the reverse order of the table of mounts.
-//! Freezing an image writes to its disk, so it waits for ever if that disk is frozen first. This happens whenever a later mount
-//! shows a part of the disk, such as a `subPath`. Each image therefore gets a further mount at the end of the table, which
-//! nothing uses. All functions block.
+//! Freezing a volume file writes to its disk, so it waits for ever if that disk is frozen first. This happens whenever a later
+//! mount shows a part of the disk, such as a `subPath`. Each volume file therefore gets a further mount at the end of the table,
+//! which nothing uses. All functions block.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use api_objects::directories::ROOT;
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use values::mountinfo::{self, Mount};
 
-/// The mount point of an image in the directory of its copy.
+/// The mount point of a volume file in the directory of its `VolumeCopy`.
 pub const MOUNT: &str = "mount";
 /// The further mount point.
 const LATEST: &str = "latest";
@@ -41,7 +41,7 @@ pub(super) fn arrange() {
     }
 }
 
-/// Removes the further mount of an image that is about to be unmounted. It gets none until the result is dropped.
+/// Removes the further mount of a volume file that is about to be unmounted. It gets none until the result is dropped.
 pub(super) fn release(directory: &Path) -> MutexGuard<'static, ()> {
     let held = ORDER.lock().unwrap_or_else(PoisonError::into_inner);
     remove(directory);
@@ -54,7 +54,7 @@ fn remove(directory: &Path) {
     let _ = std::fs::remove_dir(directory.join(LATEST));
 }
 
-/// The directories of the images that would be frozen after their disk.
+/// The directories of the volume files that would be frozen after their disk.
 fn too_early(table: &[u8], root: &Path) -> Vec<PathBuf> {
     let Some(disk) = mountinfo::containing(table, root).filter(|disk| disk.source.starts_with("/dev/"))
     else {
@@ -68,7 +68,7 @@ fn too_early(table: &[u8], root: &Path) -> Vec<PathBuf> {
             && mount.point.ancestors().nth(2) == Some(root)
             && after.iter().all(|later| later.source != mount.source)
     });
-    // A copy that is being built has a name with a dot. Its directory is about to be renamed, and a pod mounts it next.
+    // A `VolumeCopy` that is being built has a name with a dot. Its directory is about to be renamed, and a pod mounts it next.
     let is_built = |directory: &&Path| {
         directory.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b"."))
     };

@@ -44,7 +44,7 @@ pub(super) enum Record {
     HostPath,
     /// The device or directory of a local volume.
     Source,
-    /// The directory of the copy of a built-in volume. It is written before the mount.
+    /// The directory of the `VolumeCopy` of a built-in volume. It is written before the mount.
     Copy,
 }
 
@@ -158,7 +158,7 @@ impl ClaimFiles<'_> {
         self.set(Record::Link, device)
     }
 
-    /// The copy of a built-in volume that the pod has.
+    /// The `VolumeCopy` of a built-in volume that the pod has.
     pub(super) fn place(self) -> Option<VolumeCopy> {
         VolumeCopy::parse(self.get(Record::Copy)?.to_str()?)
     }
@@ -205,9 +205,9 @@ pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
     Ok(())
 }
 
-/// The uids of the pods below `pods` that have a copy of a built-in volume, whose files are in `files`.
+/// The uids of the pods below `pods` that have a `VolumeCopy` of a built-in volume, whose files are in `files`.
 pub(super) fn pods_with(pods: &Path, place: &VolumeCopy, files: &Path) -> io::Result<BTreeSet<String>> {
-    // An image that has shut down shows no identity. It needs none: each pod with a named copy has a record.
+    // A volume file that has shut down shows no identity. It needs none: each pod with a named `VolumeCopy` has a record.
     let own = identity(files).or_else(|error| if place.copy.is_some() { Ok(None) } else { Err(error) })?;
     let mut found = BTreeSet::new();
     for pod_dir in entries(pods)? {

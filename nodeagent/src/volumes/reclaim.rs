@@ -1,5 +1,5 @@
 //! Sets aside the data of deleted volumes, and removes it later. `api_objects::directories` describes the order. The same
-//! task unmounts idle images, enlarges volumes when the controller asks for it, and reports the room on the disk.
+//! task unmounts idle volume files, enlarges volumes when the controller asks for it, and reports the room on the disk.
 //!
 //! The list in the Node object may be old, so the agent reads each volume before it acts. Without an answer it keeps the
 //! data.

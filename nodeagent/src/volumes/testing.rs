@@ -61,7 +61,7 @@ impl Bench {
         Bench { api, shared: Arc::new(shared), runtime, folder }
     }
 
-    /// Records that a pod has the copy with this directory.
+    /// Records that a pod has the `VolumeCopy` with this directory.
     pub fn give_copy(&self, uid: &str, directory: &str) -> VolumeCopy {
         let files = ClaimFiles { pod_dir: &self.shared.options.pod_dir(uid), name: "v" };
         files.set(Record::Copy, directory).expect("recorded");

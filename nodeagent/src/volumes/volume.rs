@@ -12,7 +12,7 @@ use super::mounts;
 use crate::container::downward::DownwardValues;
 use crate::shared::Shared;
 
-/// A volume type.
+/// What the agent needs from one type of volume, such as `emptyDir` or `secret`.
 pub(super) trait Volume: Sync {
     /// Whether `volume` has a source of this type.
     fn matches(&self, volume: &Spec) -> bool;

@@ -1,6 +1,7 @@
-//! When the files of a deleted or retired copy were last changed. A restore to a later moment takes the copy instead of a backup.
+//! When the files of a deleted or retired `VolumeCopy` were last changed. A restore to a later moment takes these files instead
+//! of a backup.
 //!
-//! The time is the newest ctime, which no pod can set. If it is unknown, the time at which the copy was set aside counts, so a
+//! The time is the newest ctime, which no pod can set. If it is unknown, the time at which the data was set aside counts, so a
 //! failure here never gives a restore later data than it has asked for. All functions block.
 
 use std::path::Path;
@@ -12,8 +13,8 @@ use super::image::IMAGE;
 use super::root::DeletedVolume;
 use crate::tree::{self, Visitor, WalkEntry};
 
-/// The file in the directory of a copy. It begins with the second in which the copy was set aside, because it stays when the
-/// copy comes back.
+/// The file in the directory of a `VolumeCopy`. It begins with the second in which the data was set aside, because it stays when
+/// the data comes back.
 const FILE: &str = "changed";
 /// The walk delays the deletion of other volumes by a few seconds at most.
 const FILES_MAX: usize = 200_000;
@@ -33,26 +34,26 @@ pub(super) fn walk(files: &Path) -> Option<Timestamp> {
     newest.time.checked_add(TICK).ok()
 }
 
-/// The last change below `files` in the copy in `directory`, which no pod has.
+/// The last change below `files` in the `VolumeCopy` in `directory`, which no pod has.
 pub(super) fn find(directory: &Path, files: &Path) -> Option<Timestamp> {
     if let Some(time) = walk(files) {
         return Some(time);
     }
-    // An image that has come back and was never mounted still has the last result.
+    // A volume file that has come back and was never mounted still has the last result.
     let [image, record] =
         [IMAGE, FILE].map(|name| directory.join(name).metadata().and_then(|file| file.modified()).ok());
     let is_untouched = !files.exists() && image? <= record?;
     fs::read_to_string(directory.join(FILE)).ok().filter(|_| is_untouched)?.split_once(' ')?.1.parse().ok()
 }
 
-/// Records a result of [`find`] after the image is unmounted. A full disk must not keep a volume from being deleted.
+/// Records a result of [`find`] after the volume file is unmounted. A full disk must not keep a volume from being deleted.
 pub(super) fn record(directory: &Path, changed: Timestamp, since: i64) {
     if let Err(error) = fs::write(directory.join(FILE), format!("{since} {changed}")) {
-        tracing::debug!(%error, copy = %directory.display(), "failed to record the last change of a copy");
+        tracing::debug!(%error, copy = %directory.display(), "failed to record when volume data last changed");
     }
 }
 
-/// The time after which no file of the copy in `directory` has changed.
+/// The time after which no file of the `VolumeCopy` in `directory` has changed.
 pub(super) fn read(directory: &Path, kept: &DeletedVolume) -> Timestamp {
     let recorded = || {
         // In the directory of a volume of the type hostPath, a pod could have written the file.

@@ -1,4 +1,4 @@
-//! Removes the data of deleted volumes and retired copies. The agent reads the volume first, and without an answer it keeps
+//! Removes the data of deleted volumes, and retired data. The agent reads the volume first, and without an answer it keeps
 //! the data.
 
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use crate::request::{SHORT, within};
 use crate::shared::Shared;
 use crate::usage::disk;
 
-/// The file in the directory of a copy that names the namespace of its claim.
+/// The file in the directory of a `VolumeCopy` that names the namespace of its claim.
 const NAMESPACE: &str = "namespace";
 
 /// The state of the PersistentVolume whose data was set aside.
@@ -33,12 +33,12 @@ pub enum ObjectState {
     Restored,
 }
 
-/// The deleted and retired copies, the oldest first.
+/// The deleted and retired data, the oldest first.
 pub async fn all() -> io::Result<Vec<DeletedVolume>> {
     on_disk(|root| root.deleted()).await
 }
 
-/// The space that a deleted copy takes. Blocks, and reads all directories of a copy without an image.
+/// The space that a deleted `VolumeCopy` takes. Blocks, and reads all directories of one without a volume file.
 pub fn bytes(deleted: &DeletedVolume) -> u64 {
     let path = Path::new(ROOT).join(deleted.file());
     match deleted.place.copy.as_ref().and_then(|_| image::extent(&path)) {
@@ -47,7 +47,7 @@ pub fn bytes(deleted: &DeletedVolume) -> u64 {
     }
 }
 
-/// Removes deleted copies as long as the disk with the volumes is short of space. Each time, the namespace that keeps the most
+/// Removes deleted data as long as the disk with the volumes is short of space. Each time, the namespace that keeps the most
 /// loses its oldest, so that the deletions of one tenant displace its own data first.
 pub async fn make_room(shared: &Shared, reason: &str, is_short: impl Fn(&Path) -> bool) -> io::Result<()> {
     if !is_short(Path::new(ROOT)) {
@@ -84,7 +84,7 @@ fn order_of_removal<T>(kept: Vec<(String, u64, T)>) -> Vec<T> {
     ranked.into_iter().rev().map(|(_, item)| item).collect()
 }
 
-/// Records in the directory of a copy whose data it has. A failure only makes it count with the data of no namespace.
+/// Records in the directory of a `VolumeCopy` whose data it has. A failure only makes it count with the data of no namespace.
 pub(super) fn note_namespace(directory: &Path, namespace: &str) {
     let file = directory.join(NAMESPACE);
     if fs::read_to_string(&file).ok().as_deref() != Some(namespace) {

@@ -1,19 +1,19 @@
-//! The directory of one copy, and the changes to it. All functions block, and the caller holds the lock of the copy.
+//! The directory of one `VolumeCopy`, and the changes to it. All functions block, and the caller holds the lock of the directory.
 //!
 //! | File | Content |
 //! |---|---|
-//! | `image` | the file system; a copy without it is a plain directory |
+//! | `image` | the file system, called the *volume file*; without it, the data is in a plain directory |
 //! | `mount/data` | the files of the pods |
 //! | `mount/scratch/ID` | the files that a backup holds while they change |
-//! | `mount/ballast` | takes the headroom of a filled image, as far as the files have not needed it |
-//! | `size` | the size of the volume in bytes, as far as the image has grown |
+//! | `mount/ballast` | takes the headroom of a filled volume file, as far as the files have not needed it |
+//! | `size` | the size of the volume in bytes, as far as the volume file has grown |
 //! | `changed` | when the files were last changed, as of the last deletion or retirement |
-//! | `borrowed` | exists while a worker reads a deleted or retired copy, which has its plain name for that time |
-//! | `incomplete` | exists while a worker fills the copy |
-//! | `unserved` | exists from then on, until a pod gets the copy |
+//! | `borrowed` | exists while a `Worker` reads a deleted or retired `VolumeCopy`, which has its plain name for that time |
+//! | `incomplete` | exists while a `Worker` fills the `VolumeCopy` |
+//! | `unserved` | exists from then on, until a pod gets the `VolumeCopy` |
 //!
-//! A copy is built under the name `.new.NAME` and then renamed. The directory of a volume of the type hostPath has only the
-//! files of its pods, so none of these names means anything in it.
+//! A `VolumeCopy` is built under the name `.new.NAME` and then renamed. The directory of a volume of the type hostPath has only
+//! the files of its pods, so none of these names means anything in it.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Write as _};
@@ -34,9 +34,9 @@ use super::root::{DeletedVolume, VolumeRoot};
 use crate::volumes::VolumeError;
 use crate::volumes::error::CopyError;
 
-/// The prefix of a copy that is being built.
+/// The prefix of a `VolumeCopy` that is being built.
 pub(super) const NEW: &str = ".new.";
-/// The prefix of a worker's scratch directory on the host's disk.
+/// The prefix of a `Worker`'s scratch directory on the host's disk.
 pub(super) const HOST_SCRATCH: &str = ".scratch.";
 const SCRATCH: &str = "mount/scratch";
 const BALLAST: &str = "mount/ballast";
@@ -46,7 +46,7 @@ const SIZE: &str = "size";
 const INCOMPLETE: &str = "incomplete";
 const UNSERVED: &str = "unserved";
 
-/// Where a copy is, or would be.
+/// Where a `VolumeCopy` is, or would be.
 #[derive(Clone, Debug)]
 pub(super) struct CopyDirectory {
     pub(super) root: PathBuf,
@@ -55,7 +55,7 @@ pub(super) struct CopyDirectory {
     pub(super) pods_dir: PathBuf,
 }
 
-/// How far a copy has come.
+/// How far a `VolumeCopy` has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     Absent,
@@ -65,7 +65,7 @@ pub(super) enum Stage {
     Served,
 }
 
-/// What a new copy is made of.
+/// What a new `VolumeCopy` is made of.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Blueprint {
     /// `None` for a plain directory.
@@ -76,7 +76,7 @@ pub(super) struct Blueprint {
     pub(super) stage: Stage,
 }
 
-/// An existing copy that a worker reads or fills. While this value lives, the copy is not unmounted, renamed or removed.
+/// An existing `VolumeCopy` that a `Worker` reads or fills. While this value lives, it is not unmounted, renamed or removed.
 /// The scratch directories are removed after its end.
 #[derive(Debug)]
 pub struct Opened {
@@ -92,7 +92,7 @@ pub struct Opened {
 }
 
 impl Blueprint {
-    /// The size for which the image is made.
+    /// The size for which the volume file is made.
     pub(super) fn capacity(self) -> u64 {
         let filled = self.format.filter(|_| self.stage == Stage::Incomplete);
         self.bytes.saturating_add(filled.map_or(0, |format| format.headroom(self.bytes)))
@@ -101,7 +101,8 @@ impl Blueprint {
 
 impl Drop for Opened {
     fn drop(&mut self) {
-        // The sweep removes what could block: a directory with files, and the one in the image, which a hook may have frozen.
+        // The sweep removes what could block: a directory with files, and the one in the volume file, which a hook may have
+        // frozen.
         let _ = fs::remove_dir(&self.host_scratch);
     }
 }
@@ -133,7 +134,7 @@ impl CopyDirectory {
         self.place.copy.as_ref().map_or(Ok(None), |_| Image::of(&self.path()))
     }
 
-    /// The length of the image, and how much of it is allocated.
+    /// The length of the volume file, and how much of it is allocated.
     pub(super) fn extent(&self) -> Option<(u64, u64)> {
         self.place.copy.as_ref().and_then(|_| image::extent(&self.path()))
     }
@@ -142,18 +143,19 @@ impl CopyDirectory {
         self.extent().is_some() && image::is_mounted(&self.path())
     }
 
-    /// The size that the image has grown to.
+    /// The size that the volume file has grown to.
     pub(super) fn size(&self) -> u64 {
         fs::read_to_string(self.path().join(SIZE)).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0)
     }
 
-    /// The length that the image needs for a volume of `bytes`. `None` if nothing has to grow.
+    /// The length that the volume file needs for a volume of `bytes`. `None` if nothing has to grow.
     pub(super) fn length_for(&self, bytes: u64) -> Result<Option<u64>, VolumeError> {
         let is_due = self.extent().is_some() && self.size() < bytes;
         is_due.then(|| Ok(image::format(&self.path())?.image_bytes(bytes))).transpose()
     }
 
-    /// Creates the copy, whose image is then mounted. A format that the class has not demanded gives way to one that works.
+    /// Creates the `VolumeCopy`, whose volume file is then mounted. A format that the class has not demanded gives way to one
+    /// that works.
     pub(super) fn build(&self, mut blueprint: Blueprint) -> Result<(), VolumeError> {
         loop {
             self.remove_unbuilt()?;
@@ -166,7 +168,7 @@ impl CopyDirectory {
                 _ => return Err(error),
             };
             let kind = blueprint.format.map_or("directory", Format::name);
-            tracing::warn!(%error, copy = self.place.directory(), kind, "failed to create an image, trying another kind");
+            tracing::warn!(%error, copy = self.place.directory(), kind, "failed to create a volume file, trying another kind");
         }
     }
 
@@ -200,7 +202,7 @@ impl CopyDirectory {
         self.root().remove(&name).map_err(VolumeError::io("remove", &self.root.join(&name)))
     }
 
-    /// Gives the image at least this length, and fills its holes.
+    /// Gives the volume file at least this length, and fills its holes.
     pub(super) fn allocate(&self, length: u64) -> Result<(), VolumeError> {
         self.image()?.map_or(Ok(()), |image| image.allocate(length))
     }
@@ -211,7 +213,7 @@ impl CopyDirectory {
         self.files().metadata().map(drop).map_err(VolumeError::io("open", &self.files()))
     }
 
-    /// Unmounts an image whose file system has failed, unless it is in use. The next mount checks it, or replays its log.
+    /// Unmounts a volume file whose file system has failed, unless it is in use. The next mount checks it, or replays its log.
     pub(super) fn unmount_if_broken(&self) -> Result<(), VolumeError> {
         let path = self.path();
         if self.is_mounted()
@@ -223,7 +225,7 @@ impl CopyDirectory {
         Ok(())
     }
 
-    /// Enlarges the file system to the length of the image, which is enough for `bytes`.
+    /// Enlarges the file system to the length of the volume file, which is enough for `bytes`.
     pub(super) fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
         let Some(image) = self.image()? else { return Ok(()) };
         image.mount()?;
@@ -245,7 +247,8 @@ impl CopyDirectory {
         write_size(&self.path(), bytes).map_err(VolumeError::io("write to", &self.path()))
     }
 
-    /// Records that pods may write to the copy. From then on, only the deletion of its volume or its retirement removes it.
+    /// Records that pods may write to the `VolumeCopy`. From then on, only the deletion of its volume or its retirement removes
+    /// it.
     pub(super) fn serve(&self) -> Result<(), VolumeError> {
         self.root().end_borrowing(&self.place).map_err(VolumeError::io("write to", &self.path()))?;
         let marker = self.path().join(UNSERVED);
@@ -256,7 +259,7 @@ impl CopyDirectory {
         self.root().open_if_empty(&self.files()).map_err(VolumeError::io("open", &self.files()))
     }
 
-    /// Opens the mounted copy for a worker.
+    /// Opens the mounted `VolumeCopy` for a `Worker`.
     pub(super) fn lease(&self, host_scratch_bytes: u64) -> Result<Opened, VolumeError> {
         let lease = Lease::take(&self.path());
         let private = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
@@ -269,7 +272,7 @@ impl CopyDirectory {
         Ok(Opened { files: self.files(), scratch, host_scratch, host_scratch_bytes, _lease: lease })
     }
 
-    /// Writes all files to the disk, and then permits the use of the copy.
+    /// Writes all files to the disk, and then permits the use of the `VolumeCopy`.
     pub(super) fn complete(&self) -> Result<(), VolumeError> {
         let format = self.extent().map(|_| image::format(&self.path())).transpose()?;
         let complete = || {
@@ -283,7 +286,7 @@ impl CopyDirectory {
         complete().map_err(VolumeError::io("complete", &self.path()))
     }
 
-    /// Keeps pods out of the headroom. If they could fill it, the next copy would need more.
+    /// Keeps pods out of the headroom. If they could fill it, the next move or restore would need more.
     fn add_ballast(&self, bytes: u64) -> io::Result<()> {
         let added = File::create(self.path().join(BALLAST)).and_then(|file| {
             let mut steps = 0..bytes / BALLAST_STEP;
@@ -296,7 +299,7 @@ impl CopyDirectory {
         added.or_else(|error| if error.kind() == io::ErrorKind::StorageFull { Ok(()) } else { Err(error) })
     }
 
-    /// Removes a copy that no pod has ever had.
+    /// Removes a `VolumeCopy` that no pod has ever had.
     pub(super) fn discard(&self) -> Result<(), VolumeError> {
         if self.stage()? == Stage::Served {
             return Err(CopyError::Served { copy: self.place.directory() }.into());
@@ -315,7 +318,7 @@ impl CopyDirectory {
         self.root().retire(&self.place, now).map_err(VolumeError::io("rename", &self.path()))
     }
 
-    /// Renames the copy of a deleted volume. A pod that was deleted by force may still have it.
+    /// Renames the `VolumeCopy` of a deleted volume. A pod that was deleted by force may still have it.
     pub(super) fn set_aside(&self, volume: &Value, now: i64) -> Result<(), VolumeError> {
         if leases::cover(&self.path()) {
             return Err(CopyError::InUse { copy: self.place.directory() }.into());
@@ -333,7 +336,7 @@ impl CopyDirectory {
         renamed.map_err(VolumeError::io("rename", &self.path()))
     }
 
-    /// Makes a deleted or retired copy readable, if it was last changed at this time. Returns whether it is.
+    /// Makes a deleted or retired `VolumeCopy` readable, if it was last changed at this time. Returns whether it is.
     pub(super) fn borrow(&self, last_change: Timestamp) -> Result<bool, VolumeError> {
         let all = self.root().kept().map_err(VolumeError::io("read", &self.root))?;
         let is_it = |(kept, file): &(DeletedVolume, String)| {
@@ -348,7 +351,7 @@ impl CopyDirectory {
         }
     }
 
-    /// Undoes [`Self::borrow`], unless a worker still reads the copy. Returns whether the copy was borrowed.
+    /// Undoes [`Self::borrow`], unless a `Worker` still reads the `VolumeCopy`. Returns whether it was borrowed.
     pub(super) fn give_back(&self) -> Result<bool, VolumeError> {
         let Some(kept) = self.root().borrowed(&self.place) else { return Ok(false) };
         if !self.is_in_use()? {
@@ -358,18 +361,18 @@ impl CopyDirectory {
         Ok(true)
     }
 
-    /// Unmounts the image for good. It keeps only the space of its files, if possible.
+    /// Unmounts the volume file for good. It keeps only the space of its files, if possible.
     fn put_away(&self, now: i64) -> Result<(), VolumeError> {
         let image = self.image()?;
         let is_idle = self.place.copy.is_some() && !self.is_used_by_pods()?;
-        // Mounting an image with holes could need space that the disk does not have.
+        // Mounting a volume file with holes could need space that the disk does not have.
         let is_safe =
             self.is_mounted() || self.extent().is_some_and(|(length, allocated)| allocated == length);
         if is_safe
             && is_idle
             && let Some(Err(error)) = image.as_ref().map(Image::trim)
         {
-            tracing::warn!(%error, copy = self.place.directory(), "failed to free the unused space of an image");
+            tracing::warn!(%error, copy = self.place.directory(), "failed to free the unused space of a volume file");
         }
         let last_change = is_idle.then(|| changed::find(&self.path(), &self.files())).flatten();
         image.map_or(Ok(()), |image| image.detach())?;
@@ -379,7 +382,7 @@ impl CopyDirectory {
         Ok(())
     }
 
-    /// Removes what workers have left, and unmounts the image if nothing uses it.
+    /// Removes what `Worker` processes have left, and unmounts the volume file if nothing uses it.
     pub(super) fn sweep(
         &self,
         is_used_by_pods: impl FnOnce() -> Result<bool, VolumeError>,
@@ -433,7 +436,7 @@ impl CopyDirectory {
         of_pods.any(|mount| identity(&mount.point).is_none_or(|found| Some(found) == wanted))
     }
 
-    /// Unmounts the image in any case.
+    /// Unmounts the volume file in any case.
     pub(super) fn detach(&self) -> Result<(), VolumeError> {
         self.image()?.map_or(Ok(()), |image| image.detach())
     }

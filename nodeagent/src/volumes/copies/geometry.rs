@@ -1,13 +1,16 @@
-//! Chooses the file system of an image, and computes how large the image must be. All functions are pure.
+//! Chooses the file system of a volume file, and computes how large the file must be. All functions are pure.
 //!
 //! The terms for metadata were measured with the options in this file. They err on the side of more room.
+//!
+//! Large volumes get xfs because its reflinks keep the pause of a backup short. Small ones get ext4, because the log of xfs takes
+//! 64 MiB.
 
 use crate::volumes::error::CopyError;
 
 pub(super) const MIB: u64 = 1 << 20;
 /// Below this size, the log of xfs (64 MiB) costs too much.
 const XFS_FROM: u64 = 1024 * MIB;
-/// mkfs.xfs refuses images below 300 MiB.
+/// mkfs.xfs refuses volume files below 300 MiB.
 const XFS_MIN: u64 = 200 * MIB;
 /// Below this size, mkfs.ext4 creates no journal.
 const EXT4_IMAGE_MIN: u64 = 9 * MIB;
@@ -15,7 +18,7 @@ const BLOCK_BYTES: u64 = 4096;
 /// No disk is larger. It keeps the sums below from overflowing.
 const BYTES_MAX: u64 = 1 << 60;
 
-/// The file system of an image.
+/// The file system of a volume file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     Ext4,
@@ -25,12 +28,12 @@ pub(super) enum Format {
 /// What the programs, the kernel and the disk of a node permit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Support {
-    /// Why the node cannot have images.
+    /// Why the node cannot have volume files.
     pub(super) obstacle: Option<&'static str>,
     pub(super) has_xfs: bool,
 }
 
-/// The file system of a new copy, or `None` for a directory. `wanted` is the parameter of its class.
+/// The file system of a new `VolumeCopy`, or `None` for a directory. `wanted` is the parameter of its class.
 pub(super) fn choose(
     wanted: Option<&str>,
     bytes: u64,
@@ -54,7 +57,7 @@ impl Format {
         }
     }
 
-    /// The length of an image in which files can take `bytes`.
+    /// The length of a volume file in which files can take `bytes`.
     pub(super) fn image_bytes(self, bytes: u64) -> u64 {
         let bytes = bytes.min(BYTES_MAX);
         let length = match self {
@@ -70,10 +73,10 @@ impl Format {
         length.next_multiple_of(MIB)
     }
 
-    /// The additional size of an image that gets the files of another one.
+    /// The additional size of a volume file that gets the files of another one.
     ///
-    /// The files of a full volume do not fit into an equal image, because they arrive in another order. And an ext4 that was
-    /// enlarged from a small one has files where a new one has its journal, the reserve of the kernel and its inodes.
+    /// The files of a full volume do not fit into an equal volume file, because they arrive in another order. And an ext4 that
+    /// was enlarged from a small one has files where a new one has its journal, the reserve of the kernel and its inodes.
     pub(super) fn headroom(self, bytes: u64) -> u64 {
         let inodes = match self {
             Self::Ext4 => bytes / 14,
@@ -83,8 +86,8 @@ impl Format {
         ((bytes / 32).min(128 * MIB) + (bytes / 48).min(16 * MIB) + inodes).max(MIB)
     }
 
-    /// The program that formats an image, and its arguments. A discard would give the blocks back to the host. A new
-    /// image reads as zeros, so nothing has to be cleared.
+    /// The program that formats a volume file, and its arguments. A discard would give the blocks back to the host. A new
+    /// volume file reads as zeros, so nothing has to be cleared.
     pub(super) fn mkfs(self, bytes: u64) -> (&'static str, String) {
         match self {
             Self::Ext4 => {
@@ -109,7 +112,8 @@ impl Format {
     }
 }
 
-/// The sum of sizes of the volumes whose images fit into `bytes`, unless the volumes are small. A volume of 1 GiB takes 13 % more.
+/// The sum of sizes of the volumes whose volume files fit into `bytes`, unless the volumes are small. A volume of 1 GiB takes 13
+/// % more.
 pub(super) fn sizes_within(bytes: u64) -> u64 {
     bytes / 114 * 100
 }

@@ -1,7 +1,12 @@
-//! The image of a copy: a fully allocated file with a file system, which is mounted through a loop device. All functions block.
+//! The volume file of a `VolumeCopy`: a fully allocated file with a file system, which is mounted through a loop device. All
+//! functions block.
 //!
-//! The mount point exists only while the image is mounted, so an image that cannot be mounted never appears as an empty
-//! directory. The loop device frees itself with the last mount.
+//! The mount point exists only while the volume file is mounted, so a volume file that cannot be mounted never appears as an
+//! empty directory. The loop device frees itself with the last mount.
+//!
+//! A plain directory has no size, so one pod could fill the disk of its node. Project quotas and LVM need a prepared disk. A
+//! sparse file would fail writes below its file system when the disk is full, which shuts that file system down or damages it.
+//! This module runs `mount`, `losetup` and `mkfs` because their ioctls would need unsafe code.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -22,12 +27,12 @@ pub(super) use crate::volumes::freezing::MOUNT;
 use crate::volumes::program::ProgramError;
 use crate::volumes::{VolumeError, disk, freezing, mounts};
 
-/// The name of the image in the directory of a copy.
+/// The name of the volume file in the directory of a `VolumeCopy`.
 pub(super) const IMAGE: &str = "image";
 /// The types of file systems that cannot allocate space in advance: ZFS, FUSE, 9p, NFS and SMB.
 const WITHOUT_ALLOCATION: [u32; 5] = [0x2fc1_2fc1, 0x6573_5546, 0x0102_1997, 0x6969, 0xfe53_4d42];
 
-/// The image in the directory of a copy, which no other program of an agent works on.
+/// The volume file in the directory of a `VolumeCopy`, which no other program of an agent works on.
 pub(super) struct Image {
     file: PathBuf,
     point: PathBuf,
@@ -35,12 +40,12 @@ pub(super) struct Image {
     lock: File,
 }
 
-/// Whether a node can have images below `root`.
+/// Whether a node can have volume files below `root`.
 pub(super) fn support(root: &Path) -> Support {
     Support { obstacle: obstacle(root, true), has_xfs: is_installed("mkfs.xfs") }
 }
 
-/// Why a node cannot have images below `root`. Only the user of the agent can try to open the devices.
+/// Why a node cannot have volume files below `root`. Only the user of the agent can try to open the devices.
 pub(super) fn obstacle(root: &Path, is_user_of_agent: bool) -> Option<&'static str> {
     let system = root.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
     let control = Path::new("/dev/loop-control");
@@ -63,18 +68,18 @@ fn is_installed(program: &str) -> bool {
         .any(|dir| dir.join(program).is_file())
 }
 
-/// The length of the image in a directory, and how much of it is allocated. `None` if the directory has no image.
+/// The length of the volume file in a directory, and how much of it is allocated. `None` if the directory has no volume file.
 pub(super) fn extent(directory: &Path) -> Option<(u64, u64)> {
     let file = directory.join(IMAGE).metadata().ok()?;
     Some((file.len(), (file.blocks() * 512).min(file.len())))
 }
 
-/// Whether an image is mounted in a directory, also if its file system has shut down.
+/// Whether a volume file is mounted in a directory, also if its file system has shut down.
 pub(super) fn is_mounted(directory: &Path) -> bool {
     mounts::is_mount_point(&directory.join(MOUNT)).unwrap_or_else(|error| is_shutdown(&error))
 }
 
-/// Whether the mounted image in a directory has shut down or become read-only. Only a new mount ends that.
+/// Whether the mounted volume file in a directory has shut down or become read-only. Only a new mount ends that.
 pub(super) fn is_broken(directory: &Path) -> io::Result<bool> {
     let point = directory.canonicalize()?.join(MOUNT);
     if point.metadata().is_err_and(|error| is_shutdown(&error)) {
@@ -92,16 +97,16 @@ fn is_shutdown(error: &io::Error) -> bool {
     Errno::from_io_error(error) == Some(Errno::IO)
 }
 
-/// Undoes `fsfreeze -f` on the image in a directory. It takes no lock, because the holder may be waiting for this.
+/// Undoes `fsfreeze -f` on the volume file in a directory. It takes no lock, because the holder may be waiting for this.
 pub(super) fn thaw(directory: &Path) {
-    // Without a mounted image, the file system would be that of the host.
+    // Without a mounted volume file, the file system would be that of the host.
     if extent(directory).is_some() && is_mounted(directory) {
         // It fails in the usual case, in which the file system is not frozen.
         let _ = Command::new("fsfreeze").arg("-u").arg(directory.join(MOUNT)).output();
     }
 }
 
-/// The file system of the image in a directory.
+/// The file system of the volume file in a directory.
 pub(super) fn format(directory: &Path) -> Result<Format, VolumeError> {
     let (path, mut magic) = (directory.join(IMAGE), [0; 4]);
     File::open(&path)
@@ -111,7 +116,7 @@ pub(super) fn format(directory: &Path) -> Result<Format, VolumeError> {
 }
 
 impl Image {
-    /// `None` if the directory has no image.
+    /// `None` if the directory has no volume file.
     pub(super) fn of(directory: &Path) -> Result<Option<Self>, VolumeError> {
         let exists = directory.join(IMAGE).try_exists().map_err(VolumeError::io("read", directory))?;
         exists.then(|| Self::locked(directory)).transpose()
@@ -124,7 +129,7 @@ impl Image {
         Ok(Self { file: directory.join(IMAGE), point: directory.join(MOUNT), lock })
     }
 
-    /// Creates, formats and mounts an image for files of `bytes`.
+    /// Creates, formats and mounts a volume file for files of `bytes`.
     pub(super) fn create(directory: &Path, format: Format, bytes: u64) -> Result<(), VolumeError> {
         let (image, length) = (Self::locked(directory)?, format.image_bytes(bytes));
         let file = File::options().write(true).create_new(true).mode(0o600).open(&image.file);
@@ -139,7 +144,7 @@ impl Image {
         image.mount_on_new_device(format)
     }
 
-    /// Gives the image at least this length, and fills its holes. A failure leaves the length as it was.
+    /// Gives the volume file at least this length, and fills its holes. A failure leaves the length as it was.
     pub(super) fn allocate(&self, length: u64) -> Result<(), VolumeError> {
         let failed = || VolumeError::io::<io::Error>("allocate the space of", &self.file);
         let file = File::options().write(true).open(&self.file).map_err(failed())?;
@@ -159,14 +164,14 @@ impl Image {
         if is_allocated { Ok(()) } else { Err(CopyError::NoAllocation.into()) }
     }
 
-    /// Checks and mounts the image, unless it is mounted.
+    /// Checks and mounts the volume file, unless it is mounted.
     pub(super) fn mount(&self) -> Result<(), VolumeError> {
         if is_mounted(self.directory()) {
             return self.tune();
         }
         let format = format(self.directory())?;
         if let Some(device) = self.attached()? {
-            // Another mount namespace still has the file system. Two devices for one image would destroy it.
+            // Another mount namespace still has the file system. Two devices for one volume file would destroy it.
             return self.mount_from(&device, format);
         }
         // xfs replays its log when it is mounted, and has no further check.
@@ -216,7 +221,7 @@ impl Image {
         Ok(())
     }
 
-    /// Unmounts the image, unless a process has one of its files open. Returns whether it is unmounted.
+    /// Unmounts the volume file, unless a process has one of its files open. Returns whether it is unmounted.
     pub(super) fn unmount(&self) -> Result<bool, VolumeError> {
         let _held = freezing::release(self.directory());
         if is_mounted(self.directory()) {
@@ -230,7 +235,7 @@ impl Image {
         Ok(true)
     }
 
-    /// Unmounts the image in any case. Open files stay usable.
+    /// Unmounts the volume file in any case. Open files stay usable.
     pub(super) fn detach(&self) -> Result<(), VolumeError> {
         if !self.unmount()? {
             let _held = freezing::release(self.directory());
@@ -240,7 +245,7 @@ impl Image {
         Ok(())
     }
 
-    /// Gives the free blocks of an image without users back to the host.
+    /// Gives the free blocks of a volume file without users back to the host.
     pub(super) fn trim(&self) -> Result<(), VolumeError> {
         self.mount()?;
         // Blocks count as free only after their release is in the journal.
@@ -249,7 +254,7 @@ impl Image {
         Ok(())
     }
 
-    /// Enlarges the mounted file system to the length of the image.
+    /// Enlarges the mounted file system to the length of the volume file.
     pub(super) fn grow_mounted(&self, format: Format) -> Result<(), VolumeError> {
         let device = self.device()?;
         self.run("losetup", "--set-capacity", &[device.as_ref()]).map_err(CopyError::from)?;
@@ -275,7 +280,7 @@ impl Image {
         Ok(disk::judge_check(&self.file.to_string_lossy(), ended)?)
     }
 
-    /// The loop device that has the image, in any mount namespace.
+    /// The loop device that has the volume file, in any mount namespace.
     fn attached(&self) -> Result<Option<PathBuf>, VolumeError> {
         let file = self.file.metadata().map_err(VolumeError::io("read the metadata of", &self.file))?;
         let arguments = "--list --noheadings --raw --output NAME,BACK-INO,BACK-MAJ:MIN,BACK-FILE";

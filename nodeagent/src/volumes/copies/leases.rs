@@ -1,16 +1,16 @@
-//! The copies that workers have open. A lease keeps its copy from being unmounted, renamed and removed.
+//! Records each `VolumeCopy` that a `Worker` has open. A lease keeps it from being unmounted, renamed and removed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The directories of the copies, by the ids of their leases.
+/// The leased directories, by the ids of their leases.
 static LEASES: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
 
 /// Ends when it is dropped.
 #[derive(Debug)]
 pub(super) struct Lease {
-    /// Also the name of the worker's scratch directories. No earlier process has used it.
+    /// Also the name of the `Worker`'s scratch directories. No earlier process has used it.
     pub(super) id: String,
 }
 

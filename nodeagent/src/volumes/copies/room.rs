@@ -1,4 +1,8 @@
 //! How much of the disk the volumes may take.
+//!
+//! A volume file takes its whole size at once, often from the disk that also has the store and the files of pods. Volumes
+//! therefore leave a margin above the threshold for eviction. Otherwise one large claim would evict pods, or make the store
+//! refuse writes.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -13,7 +17,7 @@ use crate::usage::disk::{FileSystem, file_system};
 /// The free space that a store needs to accept writes: 64 MiB for its reserve, 32 MiB more, and some files of its log.
 pub const STORE_BYTES: u64 = 128 * MIB;
 
-/// The most scratch space that a worker gets from what images leave free.
+/// The most scratch space that a `Worker` gets from what volume files leave free.
 const SCRATCH_BYTES: u64 = 256 * MIB;
 
 /// The disk with the volumes at one moment.
@@ -33,7 +37,7 @@ pub struct Gauge<'a> {
 }
 
 impl<'a> Gauge<'a> {
-    /// Asks the runtime where it keeps its images.
+    /// Asks the runtime where it keeps container images.
     pub async fn new(shared: &'a Shared) -> Self {
         let disk = shared.runtime.image_disk().await.ok().flatten();
         let images = disk.and_then(|disk| Some(PathBuf::from(disk.fs_id?.mountpoint)));
@@ -51,17 +55,17 @@ impl<'a> Gauge<'a> {
 }
 
 impl Room {
-    /// What images leave free. The distance to the threshold keeps the next lines of a log from causing an eviction.
+    /// What volume files leave free. The distance to the threshold keeps the next lines of a log from causing an eviction.
     pub fn kept(self) -> u64 {
         self.threshold.saturating_add(STORE_BYTES.max(self.capacity / 100))
     }
 
-    /// What images may take.
+    /// What volume files may take.
     pub fn spare(self) -> u64 {
         self.available.saturating_sub(self.kept())
     }
 
-    /// What one worker may write for a short time. Backups must continue on a disk whose room the images have taken.
+    /// What one `Worker` may write for a short time. Backups must continue on a disk whose room the volume files have taken.
     pub fn scratch(self) -> u64 {
         let margin = self.available.saturating_sub(self.threshold.max(STORE_BYTES / 2));
         (self.spare() / 2).max((margin / 4).min(SCRATCH_BYTES))
@@ -81,9 +85,9 @@ pub fn is_shared(shared: &Shared) -> bool {
 }
 
 /// The threshold for eviction on a disk of this capacity, and the free space that other writers must leave on it. `None` if
-/// neither pods, volumes nor images are there. As in [`Gauge::new`], the capacity identifies a disk.
+/// neither pods, volumes nor container images are there. As in [`Gauge::new`], the capacity identifies a disk.
 pub fn reserve_on(capacity: u64, settings: &Kubelet, pods_dir: &Path) -> Option<(u64, u64)> {
-    // Runtimes keep their images below the last one.
+    // Runtimes keep container images below the last one.
     let mut disks = [pods_dir, Path::new(ROOT), Path::new("/var/lib")].into_iter().filter_map(disk_of);
     let room = Room { available: 0, threshold: threshold(settings, capacity, true), capacity };
     disks.any(|disk| disk.capacity == capacity).then(|| (room.threshold, room.kept()))

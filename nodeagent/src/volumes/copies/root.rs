@@ -1,7 +1,8 @@
-//! The names of the directories of copies on this node, and of deleted ones. All functions block.
+//! The names of the directories with the data of volumes on this node, including deleted data. All functions block.
 //!
-//! A deleted copy is the directory `.deleted.NAME.OWNER.SECOND` beside the others, and a retired one is `.retired.NAME.SECOND`.
-//! Each change is therefore one rename, which survives a crash as a whole and needs no new inode on a full disk.
+//! A deleted `VolumeCopy` is the directory `.deleted.NAME.OWNER.SECOND` beside the others, and a retired one is
+//! `.retired.NAME.SECOND`. Each change is therefore one rename, which survives a crash as a whole and needs no new inode on a
+//! full disk.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -17,7 +18,8 @@ const DELETED: &str = ".deleted.";
 const RETIRED: &str = ".retired.";
 /// The prefix of a directory whose files are being removed. It never comes back.
 const REMOVED: &str = ".removed.";
-/// The file in a deleted or retired copy that has its plain name while a worker reads it. It contains the name to go back to.
+/// The file in a deleted or retired `VolumeCopy` that has its plain name while a `Worker` reads it. It contains the name to go
+/// back to.
 const BORROWED: &str = "borrowed";
 
 /// Held from a look at the directories to the rename that follows from it.
@@ -27,13 +29,13 @@ static RENAMING: Mutex<()> = Mutex::new(());
 #[derive(Clone, Copy)]
 pub(super) struct VolumeRoot<'a>(pub(super) &'a Path);
 
-/// The data of a deleted volume, or a copy that its volume no longer names. The oldest is the least.
+/// The data of a deleted volume, or a `VolumeCopy` that its volume no longer names. The oldest is the least.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeletedVolume {
     /// The second in which it was set aside.
     pub since: i64,
     pub place: VolumeCopy,
-    /// `None` for a retired copy.
+    /// `None` for a retired `VolumeCopy`.
     pub owner: Option<String>,
 }
 
@@ -75,7 +77,7 @@ impl VolumeRoot<'_> {
         Ok(deleted)
     }
 
-    /// The copies that are neither deleted nor retired.
+    /// Each `VolumeCopy` that is neither deleted nor retired.
     pub(super) fn places(self) -> io::Result<Vec<VolumeCopy>> {
         let mut places: Vec<VolumeCopy> =
             self.files()?.iter().filter_map(|file| VolumeCopy::parse(file)).collect();
@@ -135,7 +137,7 @@ impl VolumeRoot<'_> {
         self.rename(name, &deleted.file())
     }
 
-    /// Renames the directory of a copy that its volume no longer names.
+    /// Renames the directory of a `VolumeCopy` that its volume no longer names.
     pub(super) fn retire(self, place: &VolumeCopy, now: i64) -> io::Result<()> {
         let _held = renaming();
         self.rename(
@@ -144,7 +146,7 @@ impl VolumeRoot<'_> {
         )
     }
 
-    /// Gives a deleted or retired copy its plain name, under which it can be mounted and is never removed.
+    /// Gives a deleted or retired `VolumeCopy` its plain name, under which it can be mounted and is never removed.
     pub(super) fn borrow(self, kept: &DeletedVolume) -> io::Result<()> {
         assert!(
             kept.place.copy.is_some(),
@@ -156,21 +158,21 @@ impl VolumeRoot<'_> {
         self.rename(&kept.file(), &kept.place.directory())
     }
 
-    /// What a copy was before [`Self::borrow`], if it is borrowed.
+    /// What a `VolumeCopy` was before [`Self::borrow`], if it is borrowed.
     pub(super) fn borrowed(self, place: &VolumeCopy) -> Option<DeletedVolume> {
         place.copy.as_ref()?;
         let file = fs::read_to_string(self.0.join(place.directory()).join(BORROWED)).ok()?;
         DeletedVolume::parse(&file).filter(|kept| kept.place == *place)
     }
 
-    /// Undoes [`Self::borrow`]. The copy keeps its owner and its time of expiry.
+    /// Undoes [`Self::borrow`]. The `VolumeCopy` keeps its owner and its time of expiry.
     pub(super) fn give_back(self, kept: &DeletedVolume) -> io::Result<()> {
         let _held = renaming();
         self.rename(&kept.place.directory(), &kept.file())?;
         fs::remove_file(self.0.join(kept.file()).join(BORROWED))
     }
 
-    /// Makes a borrowed copy an ordinary one, because its volume has come back and a pod gets it.
+    /// Makes a borrowed `VolumeCopy` an ordinary one, because its volume has come back and a pod gets it.
     pub(super) fn end_borrowing(self, place: &VolumeCopy) -> io::Result<()> {
         let directory = self.0.join(place.directory());
         match self.borrowed(place) {
@@ -181,7 +183,7 @@ impl VolumeRoot<'_> {
         }
     }
 
-    /// The deleted, retired and borrowed copies, the oldest first, each with the present name of its directory.
+    /// The deleted, retired and borrowed data, the oldest first, each with the present name of its directory.
     pub(super) fn kept(self) -> io::Result<Vec<(DeletedVolume, String)>> {
         let _held = renaming();
         let found = |file: String| {

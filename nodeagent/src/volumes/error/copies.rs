@@ -1,15 +1,15 @@
-//! The errors of the copies of built-in volumes.
+//! The errors of the data of built-in volumes.
 
 use std::path::PathBuf;
 
 use crate::volumes::program::ProgramError;
 
-/// The reason why a copy cannot be created, mounted, enlarged or removed.
+/// The reason why a `VolumeCopy` cannot be created, mounted, enlarged or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     #[error(transparent)]
     Program(#[from] ProgramError),
-    #[error("{copy:?} is not the name of a copy of a volume")]
+    #[error("{copy:?} is not a valid name for the data of a volume")]
     InvalidName { copy: String },
     #[error("its data is no longer on this node; put the directory {path} back, or {advice}")]
     Missing { path: PathBuf, advice: String },
@@ -18,7 +18,7 @@ pub enum CopyError {
     #[error("the fsType {name:?} is not supported; use ext4, xfs or directory")]
     UnknownFileSystem { name: String },
     #[error(
-        "the class demands an image, but the node cannot mount one because {obstacle}; see `kontiki check`"
+        "the class demands a volume file, but the node cannot mount one because {obstacle}; see `kontiki check`"
     )]
     NoImages { obstacle: &'static str },
     #[error("the file system of the node's disk cannot allocate space in advance; use the fsType directory")]
@@ -33,7 +33,7 @@ pub enum CopyError {
         "cannot mount {image}: {error}; repair it with e2fsck or xfs_repair, or restore it with `kontiki restore --volumes`"
     )]
     Mount { image: PathBuf, error: ProgramError },
-    #[error("the image is still attached to {device}; end the processes that use it")]
+    #[error("the volume file is still attached to {device}; end the processes that use it")]
     Attached { device: String },
     #[error(
         "cannot enlarge ext4 while it is in use, which needs the capability CAP_SYS_RESOURCE; it grows when all its pods have \
@@ -42,10 +42,10 @@ pub enum CopyError {
     GrowsLater(ProgramError),
     #[error("it is enlarged as soon as the pods that are terminating have released it")]
     AwaitsPods,
-    #[error("the copy {copy} is in use on the node")]
+    #[error("the volume data {copy} is in use on the node")]
     InUse { copy: String },
-    #[error("the copy {copy} is kept because pods may have written to it")]
+    #[error("the volume data {copy} is kept because pods may have written to it")]
     Served { copy: String },
-    #[error("the copy {copy} is complete, and its volume may name it")]
+    #[error("the volume data {copy} is complete, and its volume may name it")]
     Complete { copy: String },
 }

@@ -21,16 +21,16 @@ use crate::volumes::copies::{self, Listed};
 const LISTED_MAX: usize = 50;
 /// Time between two reads of all volumes of the node.
 const STRAYS_EVERY: Duration = Duration::from_mins(2);
-/// Time until a suspicion is checked again. During a move, no volume names one of the two copies for a moment.
+/// Time until a suspicion is checked again. During a move, no volume names the old or the new data for a moment.
 const CONFIRM_AFTER: Duration = Duration::from_secs(20);
 /// Time between two reads of the settings of the cluster.
 const SETTINGS_EVERY: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 pub(super) struct Reporter {
-    /// The space of each deleted copy, which does not change.
+    /// The space of each deleted `VolumeCopy`, which does not change.
     deleted: BTreeMap<DeletedVolume, u64>,
-    /// The copies that no volume named at the last check, and whether that was so at the check before.
+    /// Each `VolumeCopy` that no volume named at the last check, and whether that was so at the check before.
     strays: BTreeMap<VolumeCopy, bool>,
     checked: Option<Instant>,
     /// Whether the cluster has no sized volumes, and when that was read.
@@ -115,7 +115,7 @@ impl Reporter {
         Ok(self.deleted.values().sum())
     }
 
-    /// The copies that no volume has named at two checks in a row, or at one if the Node lists them already.
+    /// Each `VolumeCopy` that no volume has named at two checks in a row, or at one if the Node lists it already.
     async fn strays(&mut self, shared: &Shared, all: &[Listed], reported: &str) -> BTreeSet<String> {
         self.strays.retain(|place, _| all.iter().any(|copy| copy.place == *place));
         let pause =
@@ -139,14 +139,14 @@ impl Reporter {
     }
 }
 
-/// Whether the room beside the images has changed by more than 5 %.
+/// Whether the room beside the volume files has changed by more than 5 %.
 fn differs(reported: Space, present: Space, of_images: u64) -> bool {
     let free = reported.bytes.max(present.bytes).saturating_sub(of_images);
     reported != Space { bytes: reported.bytes, ..present }
         || reported.bytes.abs_diff(present.bytes) > (free / 20).max(8 << 20)
 }
 
-/// The used part of the size of a mounted image, and the size.
+/// The used part of the size of a mounted volume file, and the size.
 fn use_of_image(copy: &Listed) -> Option<(&VolumeCopy, u64, u64)> {
     let (size, disk) = (copy.image?.size, file_system(&Path::new(ROOT).join(copy.place.files()))?);
     let used =
@@ -154,7 +154,7 @@ fn use_of_image(copy: &Listed) -> Option<(&VolumeCopy, u64, u64)> {
     copy.is_complete.then_some((&copy.place, u64::try_from(used).ok()?, size))
 }
 
-/// The item of [`FULL`] for a copy. An image that is not mounted stays as it was, until it is enlarged.
+/// The item of [`FULL`] for a `VolumeCopy`. A volume file that is not mounted stays as it was, until it is enlarged.
 fn full(reported: &str, copy: &Listed) -> Option<String> {
     let (name, size) = (copy.place.volume.as_str(), copy.image.filter(|_| copy.is_complete)?.size);
     let before = reported.split(',').find(|item| item.split_once('=').is_some_and(|(own, _)| own == name));
@@ -173,7 +173,7 @@ fn shortage(disk: FileSystem, was_short: bool) -> Option<&'static str> {
     is_short(disk.inodes_free, disk.inodes / 20).then_some("inodes")
 }
 
-/// The items of [`OVERSIZED`] for copies with their use and size. A volume is listed from 90 % of its size, and until it is
+/// The items of [`OVERSIZED`] for data with its use and size. A volume is listed from 90 % of its size, and until it is
 /// below 85 %. Its number changes when it passes the size, doubles or halves.
 fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a VolumeCopy, u64, u64)>) -> BTreeSet<String> {
     let pairs = reported.split(',').filter_map(|item| item.split_once('='));
@@ -186,7 +186,7 @@ fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a VolumeCopy, u64
         let is_listed = used > size / 100 * if before.is_some() { 85 } else { 90 };
         is_listed.then(|| (place.volume.to_string(), before.filter(is_similar).unwrap_or(used)))
     };
-    // A stray copy has the name of its volume too.
+    // A stray `VolumeCopy` has the name of its volume too.
     let items: BTreeMap<String, u64> = uses.filter_map(item).collect();
     items.into_iter().map(|(name, bytes)| format!("{name}={bytes}")).collect()
 }
