@@ -1,4 +1,7 @@
 //! The download of one object. It may take any time, and continues where a connection has failed.
+//!
+//! Each further response must have the same entity tag and size as the first one. Otherwise the result could consist of parts of
+//! two versions of the object.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! A directory of backups. Each has the files `NAME.snapshot`, `NAME.json`, which is written last, and perhaps `NAME.archive`.
+//!
+//! Only the description makes a backup visible. It is written last and removed first, so an interruption leaves unused files, but
+//! never a listed backup without its snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read};
@@ -216,7 +219,7 @@ impl Backup {
         })
     }
 
-    /// Writes the description.
+    /// Writes `NAME.json`, which makes the backup visible to listings. The snapshot must be complete before.
     pub fn save(&self) -> Result<(), Failure> {
         let text = serde_json::to_vec_pretty(self).expect("texts and numbers");
         files::put(&self.path, &text).map_err(|error| failed(&self.path, &error))

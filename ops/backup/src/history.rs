@@ -28,7 +28,7 @@ const NEAR: u64 = GAP / 2;
 /// Reads the last state that a backup contains at or before a moment.
 pub(crate) type ReadPosition<'a> = &'a dyn Fn(&Backup, Moment) -> Result<ArchivePosition, Failure>;
 
-/// A running server.
+/// A running server, with the cluster, the history and the revision that it has.
 pub struct Member {
     pub(crate) cluster: String,
     pub(crate) identity: String,

@@ -71,7 +71,7 @@ pub struct BlobWriter {
 pub struct OfRestoredCluster {
     /// The directory or URL.
     pub destination: PathBuf,
-    /// Opens the blobs.
+    /// The key that decrypts the blobs.
     pub key: ImageKey,
     /// The names of the records whose images are there.
     pub records: BTreeSet<String>,

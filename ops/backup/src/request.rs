@@ -46,7 +46,7 @@ pub enum Request {
         from: Option<PathBuf>,
         /// The state to restore.
         at: Moment,
-        /// What is restored.
+        /// The namespace or object that is restored.
         selection: Selection,
         /// Whether the effects are only reported.
         dry_run: bool,

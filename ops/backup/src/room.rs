@@ -1,12 +1,15 @@
 //! No backup may fill a disk that the node or the store needs.
+//!
+//! A directory of backups may share such a disk. When that is full, the node evicts pods and the store refuses writes. A failed
+//! backup does less harm, so a backup is refused before the disk gets that full.
 
 use std::io::{self, ErrorKind};
 use std::sync::OnceLock;
 
 use rustix::fs::StatFs;
 
-/// Backups of volumes and images leave a twentieth of any file system free, and at most this. The store and the backups of its
-/// objects may be on the same disk, and the removal of old backups needs room too.
+/// Backups of volumes and pushed images leave a twentieth of any file system free, and at most this. The store and the backups of
+/// its objects may be on the same disk, and the removal of old backups needs room too.
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
 /// A process has at most one node, and every writer of backups must respect it.
@@ -20,7 +23,7 @@ pub type NodeReserve = Box<dyn Fn(u64) -> Option<(u64, u64)> + Send + Sync>;
 pub enum Writing {
     /// A snapshot of the objects. It is small, and may use half of the margin that data leaves above the threshold.
     Objects,
-    /// The data of volumes and images, or what is cached of it.
+    /// The data of volumes and pushed images, or what is cached of it.
     Data,
 }
 

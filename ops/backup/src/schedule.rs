@@ -181,7 +181,7 @@ impl Backups {
         self.images_failure.lock().expect("no holder panics").clone()
     }
 
-    /// Changes [`Self::images_failure`].
+    /// Records why the pushed images cannot be saved. `None` clears the failure.
     pub fn set_images_failure(&self, failure: Option<Failure>) {
         *self.images_failure.lock().expect("no holder panics") = failure;
     }
@@ -191,7 +191,7 @@ impl Backups {
         self.verification.lock().expect("no holder panics").clone()
     }
 
-    /// Changes [`Self::verification`].
+    /// Records the state of the regular verification. `None` means that the schedule verifies nothing.
     pub fn set_verification(&self, verification: Option<Verification>) {
         *self.verification.lock().expect("no holder panics") = verification;
     }

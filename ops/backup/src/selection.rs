@@ -54,7 +54,7 @@ pub struct RestoredClaim {
     pub volume: Option<VolumeName>,
     /// The `spec` that it had.
     pub spec: Value,
-    /// The copies of that volume until then. `None` if the user has asked for a backup.
+    /// The data that this volume has had until then. `None` if the user has asked for a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub then: Option<Lineage>,
     /// The other claims of its pods at that time. These pods may not exist again yet.

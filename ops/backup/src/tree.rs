@@ -27,7 +27,7 @@ pub struct Tree(pub PathBuf);
 /// A file of a tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its path in the tree.
+    /// The path relative to the top of the tree.
     pub path: String,
     /// The size of the file, as the listing reports it.
     pub bytes: u64,

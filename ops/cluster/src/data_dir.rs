@@ -1,4 +1,7 @@
 //! Checks the data directory of a server before anything is written to it, and explains why it cannot be used.
+//!
+//! The error of a later write would name a system call and not what the administrator has to do. Free space is demanded only of a
+//! new server: one that has data must start on a full disk, so that its objects can be deleted.
 
 pub mod needed;
 

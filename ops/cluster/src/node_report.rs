@@ -64,7 +64,7 @@ pub struct NodeReport {
 pub struct Lifetime {
     /// When it is due to be renewed.
     pub renewal: Timestamp,
-    /// When it ends.
+    /// The end of the validity of the certificate.
     pub expires: Timestamp,
 }
 
@@ -145,7 +145,7 @@ async fn sample_disks(host: &Host, disks: &mut Disks) -> BTreeMap<Disk, DiskStat
     states
 }
 
-/// It blocks.
+/// Reads the present state of the host. This function blocks.
 fn sample(agent_dir: Option<&Path>) -> NodeReport {
     let troubles = troubles::lasting().into_iter().map(|(trouble, detail)| (format!("{trouble:?}"), detail));
     let version = k8s::version::GIT_VERSION.to_owned();

@@ -51,7 +51,7 @@ pub struct NodeServing {
 /// Where the kubeconfig of the administrator is, and what it says.
 #[derive(Clone, Debug)]
 pub struct AdminKubeconfig {
-    /// The file.
+    /// The file to which the kubeconfig is written.
     pub path: PathBuf,
     /// The name of its context and of its cluster.
     pub context: String,

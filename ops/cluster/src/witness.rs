@@ -38,7 +38,7 @@ const REQUESTS_MAX: usize = 16;
 
 /// The configuration of a witness.
 pub struct WitnessConfig {
-    /// Its folder in the data directory.
+    /// The folder of the witness in the data directory.
     pub dir: PathBuf,
     /// The name under which commands show it.
     pub name: String,

@@ -26,7 +26,7 @@ const CHANGE_GAP: Duration = Duration::from_millis(250);
 
 /// One server with its store and its API.
 pub struct Cluster {
-    /// The store.
+    /// The store of this server, from which records, pods and nodes are read.
     pub store: Store,
     /// Decrypts the objects in the store.
     pub keyring: Arc<Keyring>,

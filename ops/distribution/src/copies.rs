@@ -1,5 +1,8 @@
 //! Keeps each pushed image on two nodes. The leader asks the nodes of each image in turn whether they still have it, and at once
 //! when one of them is not Ready.
+//!
+//! The second replica lets pods start while one node is down. The blobs are on nodes because the store is in memory and too small
+//! for them, and a server need not have containerd.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,10 +22,10 @@ use crate::orphans::{self, Fate, ORPHANS_MAX};
 use crate::records::{self, Stored};
 use crate::refusal::Refusal;
 
-/// Number of nodes that are tried for a new copy, and that may take an upload.
+/// Number of nodes that are tried for a new replica, and that may take an upload.
 pub(crate) const CANDIDATES_MAX: usize = 16;
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// The time between two attempts for an image that lacks a copy, and between two checks of any other.
+/// The time between two attempts for an image that lacks a replica, and between two checks of any other.
 const RETRY_AFTER: Duration = Duration::from_secs(15);
 const CHECK_AFTER: Duration = Duration::from_secs(60);
 /// Number of checks that one look begins. With more than 96 images, each is checked less often.
@@ -67,7 +70,7 @@ pub(crate) async fn lead(cluster: &Cluster) {
     }
 }
 
-/// Checks the copies of an image, makes the missing ones, and records the nodes that have it.
+/// Checks the replicas of an image, makes the missing ones, and records the nodes that have it.
 pub(crate) async fn repair(cluster: &Cluster, mut stored: Stored) -> Result<Stored, Refusal> {
     let (image, blobs) = (stored.record.image.clone(), &stored.record.blobs);
     let ready = cluster.state().ready(&image.nodes);
@@ -84,7 +87,7 @@ pub(crate) async fn repair(cluster: &Cluster, mut stored: Stored) -> Result<Stor
                 }
             },
             Err(error) => {
-                tracing::debug!(image = image.name, %error, "cannot check a copy of a pushed image")
+                tracing::debug!(image = image.name, %error, "cannot check a replica of a pushed image")
             }
         }
     }
@@ -187,7 +190,7 @@ impl Survey {
         for entry in records::entries(state) {
             let known = known_images.remove(&*entry.object.key.name);
             let unchanged = known.filter(|(stored, _)| stored.revision == Some(entry.revision));
-            // A new record waits, too, because its push makes the second copy.
+            // A new record waits, too, because its push makes the second replica.
             let read = || Some((Stored::of(state, entry)?, now));
             let Some((mut stored, checked)) = unchanged.or_else(read) else { continue };
             stored.record.blobs = Vec::new();

@@ -19,7 +19,7 @@ const LED_MIN: Duration = Duration::from_hours(1);
 /// The next change of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// Its namespace is gone.
+    /// The namespace of the image is gone.
     Mark,
     /// A restore has brought its namespace back with the same uid.
     Unmark,

@@ -1,4 +1,7 @@
 //! The requests of nodes. Each names a pod of the node and one of its images, so a node gets only what its pods may run.
+//!
+//! The servers decide what a name means. If the node that has an image answered for its tag, one compromised node could give all
+//! others an image of its choice.
 
 use std::collections::BTreeSet;
 

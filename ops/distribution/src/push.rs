@@ -98,7 +98,7 @@ impl<'a> Push<'a> {
         self.agent(node).upload((&self.scope.uploader(), bytes_max), blob, body).await
     }
 
-    /// Gives the name its meaning once the node has all blobs, and makes the second copy.
+    /// Gives the name its meaning once the node has all blobs, and makes the second replica.
     pub(crate) async fn commit(&self, node: &str, digest: &str, user: &str) -> Result<Image, Refusal> {
         self.check_node(node)?;
         let sources = self.sources(node).await?;
@@ -143,7 +143,7 @@ impl<'a> Push<'a> {
                 record.former_uids.clone_from(&old.record.former_uids);
                 record.replaced.clone_from(&old.record.replaced);
             }
-            // The same image keeps its copies.
+            // The same image keeps its replicas.
             if let Some(old) = old.filter(|old| {
                 old.record.blobs == record.blobs && old.record.image.digest == record.image.digest
             }) {
@@ -159,7 +159,7 @@ impl<'a> Push<'a> {
         }
     }
 
-    /// Makes the second copy. If that fails, the push has still succeeded, and the leader tries again.
+    /// Makes the second replica. If that fails, the push has still succeeded, and the leader tries again.
     async fn complete(&self, mut image: Image) -> Image {
         let read = |state: &StoredObjects| {
             self.scope.find(state, &self.name).filter(|stored| stored.record.image.digest == image.digest)

@@ -1,5 +1,8 @@
 //! The records of pushed images. Each is a ConfigMap in kube-system whose name begins with the namespace and the repository, so that
 //! a lookup reads no others.
+//!
+//! Only the servers write them. A custom resource in the namespace of the image would let a tenant write any digest into it, and
+//! so run the image of another tenant.
 
 use std::collections::BTreeMap;
 
@@ -133,7 +136,7 @@ pub(crate) fn entries(state: &StoredObjects) -> impl Iterator<Item = &Entry> {
     state.with_prefix(STORED_AS, PUSHED).map(|entry| &**entry)
 }
 
-/// All records.
+/// The records of the pushed images of all namespaces.
 pub(crate) fn all(state: &StoredObjects) -> impl Iterator<Item = Stored> {
     entries(state).filter_map(|entry| Stored::of(state, entry))
 }

@@ -144,7 +144,7 @@ impl Returner<'_> {
         result
     }
 
-    /// The leader makes the second copy from this one.
+    /// The leader makes the second replica from this one.
     async fn fill_node(&self, stored: &Stored, backups: &ImageBackups) -> Result<(), Refusal> {
         let Record { image, .. } = &stored.record;
         let mut candidates = self.cluster.state().candidates(&image.namespace, CANDIDATES_MAX);

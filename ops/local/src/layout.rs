@@ -30,7 +30,7 @@ pub enum Role {
 pub struct Host {
     /// The name of the host and of its node.
     pub name: String,
-    /// What it runs.
+    /// Whether the host runs a server or a worker node.
     pub role: Role,
     cluster: Cluster,
     /// The last part of its address.

@@ -1,6 +1,6 @@
 //! Describes the volumes and the pushed images of a restore to the crate `restore-plan`, and notes its choices.
 //!
-//! This server knows the copies that nodes keep, but not the backups of volumes that other servers have. So it decides only where
+//! This server knows the data that nodes keep, but not the backups of volumes that other servers have. So it decides only where
 //! those cannot be better, and leaves the rest to the operation that restores the data.
 
 use std::collections::BTreeMap;

@@ -27,7 +27,7 @@ const FROM_BACKUP: &str = "repeat the command with --volumes to get the data fro
 
 /// What a restored claim needs.
 enum ClaimRepair {
-    /// Its volume refers to it.
+    /// The volume exists, and must refer to the restored claim.
     Binding,
     /// The same, but the controller is about to delete the volume. A write makes it decide again.
     Rescue,
@@ -176,7 +176,7 @@ impl Plan {
 }
 
 /// An earlier version of a built-in volume, with the place and the size of the data that it had last. A restore of objects
-/// does not take data back, and the earlier version would name the copy from before a move.
+/// does not take data back, and the earlier version would name the data from before a move.
 fn with_data_of(was: &Value, last: &Value) -> Value {
     let mut volume = was.clone();
     let Some(place) = VolumeCopy::of(last).filter(|_| directories::owner(last) == directories::owner(was))

@@ -110,7 +110,7 @@ impl Subject {
         }
     }
 
-    /// Its name in messages.
+    /// The name of the subject in messages.
     pub fn noun(self) -> &'static str {
         match self {
             Self::Authority => "CA",

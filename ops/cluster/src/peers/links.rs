@@ -51,13 +51,13 @@ pub enum Unreported {
     /// It does not answer.
     #[error("it sends no report")]
     Silent,
-    /// Its version has no reports.
+    /// The server runs a version that has no reports.
     #[error("its version does not report them")]
     EarlierVersion,
     /// It starts or stops.
     #[error("it is starting or stopping")]
     NotRunning,
-    /// Its answer cannot be decoded.
+    /// The answer of the server cannot be decoded.
     #[error("its report cannot be read: {0}")]
     Unreadable(String),
 }

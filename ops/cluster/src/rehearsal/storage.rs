@@ -52,7 +52,7 @@ impl Plan<'_> {
         if self.obstacle(volume).is_some() {
             return Fate::LeftOut;
         }
-        // No pod gets the volume until the restore has given it a copy on a new node.
+        // No pod gets the volume until the restore has given it data on a new node.
         place.assign(volume, GONE);
         if matches!(self.data, VolumeData::Simulated) {
             let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "Exists"}]});

@@ -37,7 +37,7 @@ const KEY_FILE_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The parts of a server that its status depends on.
 pub struct ServerParts {
-    /// Its backups, with its store.
+    /// The backups of the server, which also give access to its store.
     pub backups: Backups,
     /// Its directory; `None` if it keeps its data in memory.
     pub dir: Option<PathBuf>,

@@ -18,7 +18,7 @@ pub(super) struct Summary {
     /// Whether it has contact with a leader.
     pub(super) has_leader: bool,
     pub(super) disks: Vec<Disk>,
-    /// Its probes of the other servers.
+    /// The results of this server's probes of the other servers.
     pub(super) links: Vec<Link>,
     /// `None` for a server that makes none.
     pub(super) backups: Option<Report>,

@@ -41,7 +41,7 @@ pub struct ControlResult {
     pub problem: Option<String>,
 }
 
-/// The installation.
+/// The installation that is compared with the benchmark.
 pub struct Subject<'a> {
     /// Whether it is a server or a worker node.
     pub role: Role,

@@ -30,7 +30,7 @@ pub(super) fn check(wanted: &IntendedUse) -> Finding {
     }
 }
 
-/// Whether the volumes of the default class can be images, which limit them to their size.
+/// Whether the volumes of the default class can have volume files, which limit them to their size.
 pub(super) fn check_volumes() -> Finding {
     let lacks = |programs: &[&str]| programs.iter().any(|program| shell::find(program).is_none());
     let unlimited = "so volumes are directories without a size limit";

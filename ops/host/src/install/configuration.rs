@@ -17,7 +17,7 @@ use crate::role::Role;
 /// The settings of a new installation.
 #[derive(Debug, Default)]
 pub struct Configuration {
-    /// Whose flags they are.
+    /// The role whose flags the settings are.
     pub role: Role,
     /// Keys with their values, in the order of their names.
     pub node: Vec<(String, Value)>,

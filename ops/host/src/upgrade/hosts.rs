@@ -25,7 +25,7 @@ pub struct Host {
     pub role: Role,
     /// The number of the server, or the uid of the Node.
     pub id: String,
-    /// Its address in the cluster, without a port.
+    /// The address of the host in the cluster, without a port.
     pub address: Option<String>,
     /// The name of its Node.
     pub node: Option<String>,

@@ -1,4 +1,7 @@
 //! Finds the parties that still need the old authority or the old key. The decisions are pure.
+//!
+//! Once the old generation is removed, the servers refuse every certificate and token from it. This list shows the administrator
+//! beforehand which nodes and clients that would lock out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
