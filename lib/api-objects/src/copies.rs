@@ -1,8 +1,8 @@
 //! Where the data of a built-in volume is, and who may use it.
 //!
-//! Each set of data on a node is a *copy* with an id of its own. The PersistentVolume names one copy on one node, and only that
-//! copy is served to pods. A move, a restore and a clone fill a new copy, and then change the volume in one write. A copy that no
-//! volume names is removed only on an explicit order.
+//! Each set of data on a node is a [`VolumeCopy`] with an id of its own. The PersistentVolume names one set on one node, and only
+//! that one is served to pods. A move, a restore and a clone fill a new set, and then change the volume in one write, so that a
+//! crash leaves either the old data or the new. Data that no volume names is removed only on an explicit order.
 
 use json_tree::{Value, json};
 use serde::{Deserialize, Serialize};

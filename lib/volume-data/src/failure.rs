@@ -28,7 +28,7 @@ pub(crate) enum Error {
     Operation { operation: String, cause: String },
     #[error("not all files of the volume were stored")]
     Incomplete,
-    #[error("the volume worker crashed")]
+    #[error("the helper process crashed")]
     Crashed,
 }
 

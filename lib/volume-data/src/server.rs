@@ -49,19 +49,19 @@ pub enum Error {
     #[error("{0}")]
     Damaged(String),
     /// The process of the `Worker` could not be started.
-    #[error("cannot start the volume worker: {0}")]
+    #[error("cannot start the helper process: {0}")]
     Start(io::Error),
     /// The stream broke, or had an invalid frame.
-    #[error("the connection to the volume worker failed: {0}")]
+    #[error("the connection to the helper process failed: {0}")]
     Stream(io::Error),
     /// The stream ended without a result.
-    #[error("the connection to the volume worker ended without a result")]
+    #[error("the connection to the helper process ended without a result")]
     Closed,
     /// Nothing was read or written for [`SILENCE_MAX`].
-    #[error("the volume worker has not responded for {} s", SILENCE_MAX.as_secs())]
+    #[error("the helper process has not responded for {} s", SILENCE_MAX.as_secs())]
     Silent,
     /// The other end exceeded its rights, or broke the protocol.
-    #[error("a request of the volume worker was refused: {0}")]
+    #[error("a request of the helper process was refused: {0}")]
     Refused(&'static str),
     /// A snapshot could not be written. If removing the others failed too, they remain, and each of them is complete.
     #[error("cannot write the snapshot to the destination: {0}")]

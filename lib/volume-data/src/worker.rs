@@ -123,7 +123,7 @@ impl Process {
     pub async fn failure(&mut self) -> String {
         /// A process closes its pipes just before it ends.
         const WAIT_MAX: Duration = Duration::from_secs(5);
-        const TEXT: &str = "the volume worker ended without a result";
+        const TEXT: &str = "the helper process ended without a result";
         let Some(child) = &mut self.0 else { return TEXT.to_owned() };
         match tokio::time::timeout(WAIT_MAX, child.wait()).await {
             Ok(Ok(status)) => format!("{TEXT} ({status})"),

@@ -206,7 +206,7 @@ fn done(record: &Record, claim: &Claim, now: Timestamp) -> String {
         Kind::Restore | Kind::Recover => {
             let node = if to.is_empty() { String::new() } else { format!(" on {to}") };
             let kept = if claim.is_lost && from != kontiki_cluster::rehearsal::GONE {
-                format!("; its copy on {from} is kept and never served")
+                format!("; its data on {from} is kept and never served")
             } else if matches!(claim.origin, Origin::Kept { .. }) {
                 ", which the node has kept".to_owned()
             } else {
@@ -250,7 +250,7 @@ mod tests {
         check(
             json!({"kind": "recover", "lost": "n", "phase": "done", "skipped": ["cache"]}),
             &format!(
-                "a/data is {restored}; its copy on n is kept and never served\n{}",
+                "a/data is {restored}; its data on n is kept and never served\n{}",
                 "! a/cache has no backup, and stays on the lost node"
             ),
             3,

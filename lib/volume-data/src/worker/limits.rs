@@ -36,11 +36,11 @@ pub(super) fn watch(link: &Arc<Link>) {
     let limit =
         std::env::var(MEMORY_VARIABLE).ok().and_then(|text| text.parse().ok()).unwrap_or(MEMORY_MIB_MAX);
     let (watched, link) = (link.clone(), link.clone());
-    std::panic::set_hook(Box::new(move |panic| end(&link, format!("the volume worker crashed: {panic}"))));
+    std::panic::set_hook(Box::new(move |panic| end(&link, format!("the helper process crashed: {panic}"))));
     std::thread::spawn(move || {
         while !watched.is_broken() {
             if memory_mib().is_some_and(|used| used > limit) {
-                let reason = format!("the volume worker needs more than {limit} MiB of memory");
+                let reason = format!("the helper process needs more than {limit} MiB of memory");
                 end(
                     &watched,
                     format!("{reason}; set a higher limit in the variable {MEMORY_VARIABLE} of Kontiki"),
