@@ -16,6 +16,7 @@ const BYTES_MAX: usize = 64 << 20;
 /// variables of a policy can.
 const DEPTH_MAX: usize = 512;
 /// Number of elements in the result of one function.
+/// The cost limit is not enough, because some functions create large values at a low cost.
 pub(crate) const ITEMS_MAX: usize = 500_000;
 
 /// Creating these bytes takes as long as reading a value. Each evaluation has its own memory, so only the cost limits their sum.

@@ -29,6 +29,8 @@ pub struct Size {
 }
 
 /// Any document that is decoded. The depth is the greatest that `serde_json` reads.
+/// Every pass over a tree is recursive on a stack of 2 MiB, and a list of small maps takes 80 times its length in memory; the
+/// largest published CRDs have about 40 levels and 250,000 values.
 pub const DOCUMENT: Size = Size { depth: 127, values: 1_000_000, bytes: 16 << 20 };
 /// Levels that a message may put around a stored object. The row of a Table in a watch event has the most.
 const ENVELOPE: usize = 4;

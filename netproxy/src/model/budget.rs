@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The weight of all served objects of a namespace. It is about the number of elements in the kernel.
+/// A million elements take a proxy an estimated 20 seconds at its start, and upstream's scalability thresholds for one
+/// namespace count about 155,000.
 pub const WEIGHT_MAX: usize = 1_000_000;
 
 /// The objects of all namespaces, with their weights.

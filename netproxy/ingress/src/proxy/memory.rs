@@ -11,6 +11,8 @@ use netproxy::shares::{Charge, Hold};
 use super::observed::Observer;
 
 /// The head of a request. hyper's buffers of a connection have the same limit.
+/// One HTTP/2 connection can make the proxy decode the headers of 250 requests at once, and a Kerberos token of 64,000 bytes
+/// still fits.
 pub const HEAD_BYTES_MAX: usize = 128 << 10;
 /// The smallest buffers and the state of a connection, and again of its TLS, of its HTTP/2 and of its tunnel.
 pub const LAYER_BYTES: usize = 16 << 10;
