@@ -91,7 +91,9 @@ impl Machine {
     fn script(&self, step: &Step, log: &Path) -> String {
         let (state, log) = (self.folder.join("state"), log.display());
         let state = state.display();
-        let begin = format!("[ ! -e {state} ] || . {state}\nexec >{log} 2>&1\n");
+        let begin = format!(
+            "[ ! -e {state} ] || . {state}\nexec >{log} 2>&1\n. \"$REPOSITORY/tests/nodes/docs/prepare.sh\"\n"
+        );
         if step.in_background {
             return format!("{begin}(\n{}\n) &\n", step.script);
         }

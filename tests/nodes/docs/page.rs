@@ -13,6 +13,7 @@
 //! ```
 //!
 //! `<!-- test: prepare: COMMANDS -->` runs commands that the page does not show, to create the situation that it assumes.
+//! Anything longer than a line is a function in prepare.sh.
 //! `<!-- test: after docs/start/install.md -->` plays the page after that one, on its machines, so that both share a cluster.
 //! `<!-- test: long -->` plays the page only if `PAGE` names it, as `./x test full manual` does.
 
