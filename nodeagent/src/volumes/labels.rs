@@ -74,33 +74,31 @@ fn names_level(pod: &Pod) -> bool {
         .any(|SELinuxOptions { level, .. }| level.as_ref().is_some_and(|level| !level.is_empty()))
 }
 
-/// The top directory is changed last, so its label stands for all files.
+/// Looks at every file for each pod, as the runtime would. With Debian's policy, unlike RHEL's, a new file gets the categories of
+/// the pod that creates it, so the label of the top directory says nothing about the others.
 fn share(files: &Path) -> io::Result<()> {
     struct Sharing;
     impl Visitor for Sharing {
         fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
             // The name of the top directory is absolute, and replaces the parent.
             let parent = PathBuf::from(format!("/proc/self/fd/{}", found.parent.as_raw_fd()));
-            match lsetxattr(
-                parent.join(OsStr::from_bytes(found.name.to_bytes())),
-                ATTRIBUTE,
-                SHARED,
-                XattrFlags::empty(),
-            ) {
+            let path = parent.join(OsStr::from_bytes(found.name.to_bytes()));
+            // Setting the same label would change the ctime, by which backups find changed files.
+            let mut label = [0; 256];
+            if lgetxattr(&path, ATTRIBUTE, &mut label).is_ok_and(|length| label[..length] == *SHARED) {
+                return Ok(());
+            }
+            match lsetxattr(&path, ATTRIBUTE, SHARED, XattrFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => Ok(()),
                 Err(error) => Err(error.into()),
             }
         }
     }
-    let mut label = [0; 256];
-    match lgetxattr(files, ATTRIBUTE, &mut label) {
-        Ok(length) if label[..length] == *SHARED => Ok(()),
-        _ => tree::walk(files, &mut Sharing).or_else(|error| match Errno::from_io_error(&error) {
-            // A file system with one fixed label.
-            Some(Errno::NOTSUP) => Ok(()),
-            _ => Err(error),
-        }),
-    }
+    tree::walk(files, &mut Sharing).or_else(|error| match Errno::from_io_error(&error) {
+        // A file system with one fixed label.
+        Some(Errno::NOTSUP) => Ok(()),
+        _ => Err(error),
+    })
 }
 
 fn marker(pod_dir: &Path, volume: &Spec) -> PathBuf {
@@ -155,6 +153,10 @@ mod tests {
             lgetxattr(path, ATTRIBUTE, &mut label).is_ok_and(|length| label[..length] == *SHARED)
         };
         assert_eq!([&volume, &file, &outside].map(|path| is_shared(path)), [true, true, false]);
+        let of_creator = b"system_u:object_r:container_file_t:s0:c3,c4\0";
+        lsetxattr(&file, ATTRIBUTE, of_creator, XattrFlags::empty()).expect("labelled");
+        share(&volume).expect("labelled");
+        assert!(is_shared(&file), "the next pod is locked out");
     }
 
     #[test]
