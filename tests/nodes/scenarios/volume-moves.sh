@@ -151,7 +151,7 @@ cluster kill agent-0
 # The controller writes the same after its grace period.
 kubectl patch node agent-0 --subresource status -p '{"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}' >/dev/null
 admin volume recover --from-node agent-0 >said
-shows '*data-db-0 is restored on server-0 with its data of *ago); its copy on agent-0 is kept*volume default/data-db-0 *backup *' cat said
+shows '*data-db-0 is restored on server-0 with its data of *ago); its data on agent-0 is kept*volume default/data-db-0 *backup *' cat said
 runs_on db-0 server-0
 shows 'saved' inside db-0 'cat /data/table'
 cluster restart agent-0
