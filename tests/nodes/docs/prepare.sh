@@ -165,7 +165,7 @@ start_a_cluster_with_troubles() {
         "volumes": [{"name": "files", "configMap": {"name": "files"}}]}}'
     kubectl create service clusterip web --tcp 80
     kubectl wait --for=condition=Ready pod/client --timeout=120s
-    until kubectl events --for pod/reader | grep -q FailedMount; do sleep 0.2; done
+    until kubectl events --for pod/reader | grep FailedMount >/dev/null; do sleep 0.2; done
 }
 
 install_first_with_a_mirror() {
