@@ -161,7 +161,10 @@ async fn large_lists_are_sent_in_chunks_in_every_format() {
             ("pretty=true", "application/json", serde_json::to_vec_pretty(&tree).unwrap()),
             ("", "application/yaml", apiserver::untrusted::yaml_of(&tree).into_bytes()),
         ] {
-            let (is_chunked, text) = fetch(&admin, query, &format!("{media}{shape}")).await;
+            // The server renews its lease meanwhile, which would change the revision of the list.
+            let revision = tree["metadata"]["resourceVersion"].as_str().unwrap();
+            let query = format!("{query}&resourceVersion={revision}&resourceVersionMatch=Exact");
+            let (is_chunked, text) = fetch(&admin, &query, &format!("{media}{shape}")).await;
             assert!(is_chunked && without_ages(text) == without_ages(expected), "{media}{shape}");
         }
     }

@@ -66,7 +66,7 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
     bench.api.put("/api/v1/persistentvolumes", volume);
     let invalid = VolumeCopy { copy: Some(CopyId::new("../a")), ..named.clone() };
     for (place, expected) in
-        [(&named, "present data"), (&used, "the uid u still has"), (&invalid, "not the name")]
+        [(&named, "present data"), (&used, "the uid u still has"), (&invalid, "not a valid name")]
     {
         for order in changes(place) {
             check_refused(&bench, order, expected).await;
