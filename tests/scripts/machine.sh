@@ -55,6 +55,8 @@ inside() {
     done
     mkdir -p "$disk" "$HOME/kontiki"
     mount -t tmpfs tmpfs "$disk"
+    # `isolate` covers these if the host has them. Below an overlay, they would look like mounts that cannot be removed.
+    for folder in /etc/kontiki /var/lib/kontiki /var/lib/kubelet; do umount --lazy --quiet "$folder" 2>/dev/null || true; done
     overlay /etc etc
     overlay /var var
     overlay /usr/local local
