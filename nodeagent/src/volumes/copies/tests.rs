@@ -34,7 +34,9 @@ impl Fixture {
         }
         let [root, pods_dir] = ["volumes", "pods"].map(|name| folder.path().join(name));
         fs::create_dir_all(pods_dir.join("v")).unwrap();
-        let copy = CopyDirectory { root, place: VolumeCopy::parse("pvc-a_first").unwrap(), pods_dir };
+        // Tests on disks of their own get equal inodes. With one name too, each would take the other's loop device for its own.
+        let place = VolumeCopy::parse(&format!("pvc-{}_first", std::process::id())).unwrap();
+        let copy = CopyDirectory { root, place, pods_dir };
         let fixture = Self { copy, folder };
         fixture.copy.build(Blueprint { format, is_demanded: true, bytes: mib * MIB, stage }).unwrap();
         Some(fixture)
@@ -197,11 +199,11 @@ fn a_deleted_image_keeps_only_its_files_and_is_allocated_again_when_it_returns()
 
     let volume = json!({"spec": {"claimRef": {"uid": "a"}}});
     one.copy.set_aside(&volume, 5).unwrap();
-    let deleted = one.copy.root.join(".deleted.pvc-a_first.a.5");
+    let deleted = one.copy.root.join(format!(".deleted.{}.a.5", one.copy.place.directory()));
     assert_eq!(image::extent(&deleted).unwrap().1 < 20 * MIB, has_discards);
     assert!(!deleted.join("mount").exists());
 
-    assert!(one.copy.root().take_back("pvc-a_first", &volume).unwrap());
+    assert!(one.copy.root().take_back(&one.copy.place.directory(), &volume).unwrap());
     one.copy.allocate(0).and_then(|()| one.copy.mount()).unwrap();
     assert_eq!((one.read(), one.has_holes()), ("precious".into(), false));
 }
@@ -259,7 +261,7 @@ fn an_image_stays_mounted_while_a_pod_or_a_worker_has_it() {
     assert!(one.copy.set_aside(&json!({}), 1).is_err());
     drop(opened);
     one.copy.retire(1).unwrap();
-    assert!(!image::is_mounted(&one.copy.root.join(".retired.pvc-a_first.1")));
+    assert!(!image::is_mounted(&one.copy.root.join(format!(".retired.{}.1", one.copy.place.directory()))));
     assert_eq!(one.copy.root().deleted().unwrap()[0].owner, None);
 }
 

@@ -170,6 +170,11 @@ func informersResume(w *world) error {
 	}()
 	for range 2 {
 		time.Sleep(300 * time.Millisecond)
+		// client-go reads the whole state again if a watch ends within a second and has delivered nothing.
+		seen := typed.Informer().LastSyncResourceVersion()
+		if err := w.until("the watch delivers", func() (bool, error) { return typed.Informer().LastSyncResourceVersion() != seen, nil }); err != nil {
+			return err
+		}
 		if err := restartServer(); err != nil {
 			return err
 		}
