@@ -121,6 +121,7 @@ STAGES = (
         tests=patterns('tests::nodes docs:: installed::', 'tests::server packages::'),
         long=(
             Part('database', 'the page on which PostgreSQL survives a mistake, a move, a lost host and a lost cluster'),
+            Part('dropped-table', 'the page on which one server gets a table back'),
             Part('rehearsal', 'the page on which a chart with a database is upgraded on a copy of a cluster'),
             Part('no-registry', 'the page on which images of Docker and Podman are pushed'),
             Part('witness-page', 'the page on two servers and a witness'),
