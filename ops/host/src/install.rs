@@ -1,4 +1,7 @@
 //! Installs Kontiki on this host as a service of systemd, and removes it.
+//!
+//! The files are decided before any is written, so that `--dry-run` shows exactly what an installation does, and a host with
+//! another configuration or role is refused unchanged.
 
 mod bundle;
 mod configuration;

@@ -1,4 +1,6 @@
 //! Plans the upgrade of a cluster to the version of this program: what must be right before, and the order of the hosts.
+//!
+//! The plan is computed from facts that the caller has collected, so it can be shown and tested without touching a host.
 
 pub mod hosts;
 pub mod login;

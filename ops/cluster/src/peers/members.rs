@@ -1,4 +1,6 @@
 //! The list of a cluster's servers: the page on which a server shows it, and the client of the administrator.
+//!
+//! During an upgrade, the command and the server have different versions. So new fields are optional, and no field gets new values.
 
 mod client;
 
