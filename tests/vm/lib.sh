@@ -2,6 +2,8 @@
 # shellcheck shell=sh
 set -eu
 export KUBECONFIG=/etc/kontiki/kubeconfig
+# Services of Debian 13 lack this folder, in which the pods have their programs.
+PATH=$PATH:/bin
 # Each command is slow in the emulator, and a pause costs nothing.
 PAUSE=2
 # shellcheck source=tests/scripts/wait.sh
