@@ -140,7 +140,9 @@ impl Guarded {
     /// is enough alone: xfs derives its id from the number of the device, and a script formats several disks in one second.
     fn parent(&self) -> Option<(u64, SystemTime)> {
         let parent = self.reach(self.directory.parent()?).ok()?;
-        Some((rustix::fs::statvfs(&*parent).ok()?.f_fsid, parent.metadata().ok()?.created().ok()?))
+        // Some file servers report a time of 1970 or before for "unknown".
+        let created = parent.metadata().ok()?.created().ok().filter(|time| *time > SystemTime::UNIX_EPOCH)?;
+        Some((rustix::fs::statvfs(&*parent).ok()?.f_fsid, created))
     }
 
     /// Removes the mark and the record, as far as they exist.
@@ -230,7 +232,8 @@ mod tests {
         data.adopt().unwrap();
         assert!(!data.was_deleted());
         fs::remove_dir_all(&data.directory).unwrap();
-        let has_birth_times = top.path().metadata().unwrap().created().is_ok();
+        let has_birth_times =
+            top.path().metadata().unwrap().created().is_ok_and(|time| time > SystemTime::UNIX_EPOCH);
         assert_eq!(data.was_deleted(), has_birth_times);
 
         let mut record = data.read().unwrap();
