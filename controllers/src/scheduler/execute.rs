@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_objects::tree::list_at;
+use api_objects::tree::{list_at, str_at};
 use json_tree::{Value, json};
 use runtime::{Key, Regarding, Severity, failure, panics};
 use values::time;
@@ -16,6 +16,7 @@ use super::preempt::Preemption;
 use super::profile::Profile;
 use super::queue::ClusterEvent;
 use super::reserve::Deallocate;
+use super::storage::NO_VOLUME;
 use super::view::Pod;
 use super::{AttemptContext, COMPONENT, Scheduler, contained};
 use crate::metrics::Attempt;
@@ -62,7 +63,9 @@ impl Scheduler {
                     if let Some(claim) = misplaced {
                         scheduler.give_up(&pod, &claim.tree, Deallocate::Any).await;
                     }
-                    scheduler.warn(&pod, &message);
+                    if !(message.contains(NO_VOLUME) && scheduler.has_volumes(&pod).await) {
+                        scheduler.warn(&pod, &message);
+                    }
                     let reported = contained(&pod, scheduler.report(&pod, &message, &preemption)).await;
                     if matches!(preemption, Preemption::Evict(_)) {
                         scheduler.lock().evicting.remove(&pod.metadata.uid);
@@ -93,6 +96,22 @@ impl Scheduler {
                 },
             }
         });
+    }
+
+    /// Whether the server has all volumes that the claims of a pod name. A restore creates both at once, and the watch of claims
+    /// can be the faster one. A warning would then tell the user that the data is gone; the volume's event retries the pod anyway.
+    async fn has_volumes(&self, pod: &Pod) -> bool {
+        let names = {
+            let state = self.lock();
+            let claims = pod.volume_claims().filter_map(|(key, _)| state.snapshot.storage.claims.get(&key));
+            Vec::from_iter(claims.map(|claim| str_at(&claim.tree, "spec.volumeName").to_owned()))
+        };
+        for name in names.iter().filter(|name| !name.is_empty()) {
+            if self.client.get::<Value>(&resources::VOLUMES, "", name).await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Tells the owner of a pod that the scheduler leaves it out.
