@@ -1,0 +1,163 @@
+#!/bin/bash
+# Traefik and MetalLB replace the built-in ingress proxy and load balancer of a cluster that uses both. Ingresses and an
+# IngressRoute answer from outside through a middleware. Services keep their addresses over a restart of Kontiki, of the
+# add-ons' pods, and of the hosts with their containers. It needs one server and one agent.
+#
+# The folder PROJECTS has charts/traefik, charts/metallb, bin/metallb-controller and bin/metallb-speaker. Without it, Traefik
+# runs from traefik-packaged.yaml, behind the built-in load balancer. The program traefik is that of conda-forge, in CACHE.
+
+HOSTS=(server-0 agent-0)
+
+addresses() { kubectl get "$@" -o 'jsonpath={.status.loadBalancer.ingress[*].ip}'; }
+balancers() { kubectl get services -A --field-selector spec.type=LoadBalancer -o "jsonpath={range .items[*]}{$1}{end}"; }
+
+# switch_off PART…: starts all hosts again without these parts, and with all others. The containers keep running.
+switch_off() {
+    "$KONTIKI" local stop "${FOLDER##*/}" >/dev/null
+    "$KONTIKI" local start "${FOLDER##*/}" --timeout "$PATIENCE" "${@/#/--disable=}" >/dev/null
+}
+
+install_traefik() {
+    install -D "$CACHE/traefik/bin/traefik" traefik/traefik
+    # The program needs the loader, but ldd does not list it for a program without libraries.
+    with_libraries traefik /bin/true
+    kubectl create namespace traefik >/dev/null
+    if [ -n "${PROJECTS:-}" ]; then
+        local chart=(traefik "$PROJECTS/charts/traefik" -n traefik --set global.checkNewVersion=false)
+        helm template "${chart[@]}" >traefik.yaml
+        load_image "$(image_in traefik.yaml traefik)" traefik --entrypoint /traefik
+        helm install "${chart[@]}" >/dev/null
+        return
+    fi
+    load_image traefik:packaged traefik --entrypoint /traefik
+    local kind plural
+    for kind in IngressRoute{,TCP,UDP} Middleware{,TCP} ServersTransport{,TCP} TLSOption TLSStore TraefikService; do
+        plural=${kind,,}s
+        apply apiextensions.k8s.io/v1 CustomResourceDefinition "$plural.traefik.io" "spec: {group: traefik.io,
+            names: {kind: $kind, plural: $plural}, scope: Namespaced, versions: [{name: v1alpha1, served: true, storage: true,
+            schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}"
+    done
+    kubectl apply -n traefik -f "$HERE/addons/traefik-packaged.yaml" >/dev/null
+}
+
+install_metallb() {
+    local part chart=(metallb "$PROJECTS/charts/metallb" -n metallb-system --set frrk8s.enabled=false)
+    helm template "${chart[@]}" >metallb.yaml
+    for part in controller speaker; do
+        install -D "$PROJECTS/bin/metallb-$part" "$part/$part"
+        load_image "$(image_in metallb.yaml $part)" $part --entrypoint /$part
+    done
+    helm install "${chart[@]}" --create-namespace --wait --timeout "${PATIENCE}s" >/dev/null
+}
+
+give_metallb_a_pool() {
+    eventually apply metallb.io/v1beta1 IPAddressPool 'main, namespace: metallb-system' \
+        'spec: {addresses: [172.30.0.210-172.30.0.219]}'
+    apply metallb.io/v1beta1 L2Advertisement 'main, namespace: metallb-system' 'spec: {}'
+}
+
+# ask URL: prints the body and the header of the middleware, as a client outside the cluster gets them at the address ENTRANCE.
+ask() { fetch --connect-to "::$ENTRANCE:" -w '%header{x-through}' "$@"; }
+
+# answers: the Ingresses show the addresses of Traefik, and all routes and the other load balancer answer at each address.
+answers() {
+    local address name
+    for name in old shop; do shows "$OF_TRAEFIK" addresses ingress $name; done
+    for ENTRANCE in $OF_TRAEFIK; do
+        shows 'web' ask old.example
+        shows 'web?traefik' ask shop.example
+        shows 'web?traefik' ask --cacert crt https://shop.example
+        shows 'api?traefik' ask route.example/v1/api/
+    done
+    for address in $OF_DIRECT; do shows 'api' fetch "$address:8080"; done
+    shows "$OF_TRAEFIK" addresses -n traefik service/traefik
+    shows "$OF_DIRECT" addresses service/direct
+}
+
+# follows_changes NAME: Traefik serves a new Ingress, so its watches work.
+follows_changes() {
+    kubectl create ingress "$1" --rule "$1.example/*=api:80" >/dev/null
+    shows "$OF_TRAEFIK" addresses ingress "$1"
+    shows 'api' ask "$1.example"
+}
+
+# holders ADDRESS: the hosts on which the built-in load balancer has put an address. MetalLB answers ARP without that.
+holders() { for host in "${HOSTS[@]}"; do on "$host" ip -br address show dev eth0 to "$1" | sed "s/.*/$host/"; done; }
+
+step 'the built-in parts serve two Ingresses and a Service'
+shows '*default*' kubectl get serviceaccounts
+site web server-0
+site api agent-0
+kubectl create ingress old --rule 'old.example/*=web:80' >/dev/null
+kubectl create ingress ours --class kontiki --rule 'ours.example/*=web:80' >/dev/null
+kubectl expose pod api --name direct --type LoadBalancer --port 8080 --target-port 80 >/dev/null
+OF_TRAEFIK='172.30.0.101 172.30.0.1' OF_DIRECT='172.30.0.101 172.30.0.1' ENTRANCE=172.30.0.101
+shows 'web' ask old.example
+shows "$OF_DIRECT" addresses service/direct
+
+step 'Traefik is installed too early, and its Service says who has the ports'
+install_traefik
+kubectl -n traefik rollout status deployment/traefik --timeout "${PATIENCE}s" >/dev/null
+shows '*the Service kontiki-ingress/ingress has port 80*' kubectl -n traefik describe service traefik
+shows '*NoLongerServed*the IngressClass traefik belongs to another controller*' kubectl events --for ingress/old
+shows 'web' ask ours.example
+
+step 'Traefik replaces the ingress proxy'
+switch_off ingress
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out crt -subj /CN=shop.example \
+    -addext subjectAltName=DNS:shop.example 2>/dev/null
+kubectl create secret tls shop --cert crt --key key >/dev/null
+apply traefik.io/v1alpha1 Middleware mark 'spec: {headers: {customResponseHeaders: {X-Through: traefik}}}'
+apply traefik.io/v1alpha1 Middleware strip 'spec: {stripPrefix: {prefixes: [/v1]}}'
+# shellcheck disable=SC2016
+apply traefik.io/v1alpha1 IngressRoute route 'spec: {entryPoints: [web], routes: [{kind: Rule, match: "Host(`route.example`)",
+    middlewares: [{name: strip}, {name: mark}], services: [{name: api, port: 80}]}]}'
+kubectl create ingress shop --rule 'shop.example/*=web:80,tls=shop' \
+    --annotation traefik.ingress.kubernetes.io/router.middlewares=default-mark@kubernetescrd >/dev/null
+shows 'traefik' field ingress/shop .spec.ingressClassName
+answers
+shows 'traefik' field ingressclasses '.items[*].metadata.name'
+shows '*ingress default/ours is no longer served*' admin status
+change ingress/ours '{ingressClassName: traefik}'
+shows 'web' ask ours.example
+parts=(ingress) namespaces=(traefik)
+
+if [ -n "${PROJECTS:-}" ]; then
+    step 'MetalLB replaces the load balancer'
+    parts+=(servicelb) namespaces+=(metallb-system)
+    switch_off "${parts[@]}"
+    install_metallb
+    give_metallb_a_pool
+    shows '172.30.0.21?172.30.0.21?' balancers '.status.loadBalancer.ingress[*].ip'
+    OF_TRAEFIK=$(addresses -n traefik service/traefik) OF_DIRECT=$(addresses service/direct)
+    answers
+    shows '*(7)*' fetch 172.30.0.101 172.30.0.101:8080
+    PATIENCE=10 shows '' holders "$OF_TRAEFIK"
+    shows '' balancers .status.conditions
+fi
+
+step 'Kontiki restarts on all hosts'
+containers() { kubectl get pods -A -o 'jsonpath={.items[*].status.containerStatuses[*].containerID}'; }
+before=$(containers)
+"$KONTIKI" local stop "${FOLDER##*/}" >/dev/null
+shows 'web?traefik' ask shop.example
+"$KONTIKI" local start "${FOLDER##*/}" --timeout "$PATIENCE" >/dev/null
+answers
+follows_changes after-kontiki
+shows "$before" containers
+
+step 'the pods of the add-ons are replaced'
+for namespace in "${namespaces[@]}"; do remove pods --all -n "$namespace"; done
+for namespace in "${namespaces[@]}"; do eventually kubectl wait pods --all -n "$namespace" --for condition=Ready; done
+answers
+follows_changes after-pods
+
+step 'the hosts restart with their containers'
+before=$(containers)
+for host in "${HOSTS[@]}"; do cluster kill --containers "$host"; done
+shows 'curl: *' ask shop.example
+"$KONTIKI" local start "${FOLDER##*/}" --timeout "$PATIENCE" >/dev/null
+for container in $before; do shows "!(*$container*)" containers; done
+eventually kubectl wait pods --all -A --for condition=Ready
+answers
+follows_changes after-hosts
