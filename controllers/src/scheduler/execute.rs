@@ -5,9 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_objects::tree::{list_at, str_at};
+use api_objects::tree::list_at;
 use json_tree::{Value, json};
 use runtime::{Key, Regarding, Severity, failure, panics};
+use tokio::sync::OwnedSemaphorePermit;
 use values::time;
 
 use super::cycle::{Assignment, Decision};
@@ -16,7 +17,6 @@ use super::preempt::Preemption;
 use super::profile::Profile;
 use super::queue::ClusterEvent;
 use super::reserve::Deallocate;
-use super::storage::NO_VOLUME;
 use super::view::Pod;
 use super::{AttemptContext, COMPONENT, Scheduler, contained};
 use crate::metrics::Attempt;
@@ -24,6 +24,9 @@ use crate::resources;
 
 /// Length limit of the message of an event in events.k8s.io/v1.
 const NOTE_MAX: usize = 1024;
+/// Each kind has its own watch, so a new pod can arrive before the node, claim or volume that was written just before it. A
+/// warning at once would then name a taint that is gone, or say that a restored volume does not exist.
+const WATCH_LAG: Duration = Duration::from_millis(400);
 const SET_ASIDE: &str = "the scheduler has set this pod aside because it causes panics, and places no pod on its node; \
     delete the pod, and report the log of the scheduler";
 
@@ -60,12 +63,18 @@ impl Scheduler {
                 }
                 Decision::Unschedulable { message, preemption, misplaced, .. } => {
                     ended(Attempt::Unschedulable);
+                    let acts = misplaced.is_some() || matches!(preemption, Preemption::Evict(_));
+                    let _permit = if attempt.attempts == 1 && !acts && pod.group().is_none() {
+                        drop(permit);
+                        let Some(permit) = scheduler.confirm_failure(&pod).await else { return };
+                        permit
+                    } else {
+                        permit
+                    };
                     if let Some(claim) = misplaced {
                         scheduler.give_up(&pod, &claim.tree, Deallocate::Any).await;
                     }
-                    if !(message.contains(NO_VOLUME) && scheduler.has_volumes(&pod).await) {
-                        scheduler.warn(&pod, &message);
-                    }
+                    scheduler.warn(&pod, &message);
                     let reported = contained(&pod, scheduler.report(&pod, &message, &preemption)).await;
                     if matches!(preemption, Preemption::Evict(_)) {
                         scheduler.lock().evicting.remove(&pod.metadata.uid);
@@ -98,20 +107,12 @@ impl Scheduler {
         });
     }
 
-    /// Whether the server has all volumes that the claims of a pod name. A restore creates both at once, and the watch of claims
-    /// can be the faster one. A warning would then tell the user that the data is gone; the volume's event retries the pod anyway.
-    async fn has_volumes(&self, pod: &Pod) -> bool {
-        let names = {
-            let state = self.lock();
-            let claims = pod.volume_claims().filter_map(|(key, _)| state.snapshot.storage.claims.get(&key));
-            Vec::from_iter(claims.map(|claim| str_at(&claim.tree, "spec.volumeName").to_owned()))
-        };
-        for name in names.iter().filter(|name| !name.is_empty()) {
-            if self.client.get::<Value>(&resources::VOLUMES, "", name).await.is_err() {
-                return false;
-            }
-        }
-        true
+    /// Waits for [`WATCH_LAG`] after the first attempt of a pod, and returns the right to report it, unless a change has helped
+    /// the pod meanwhile. The second attempt is always reported.
+    async fn confirm_failure(&self, pod: &Pod) -> Option<OwnedSemaphorePermit> {
+        tokio::time::sleep(WATCH_LAG).await;
+        let permit = Arc::clone(&self.bindings).acquire_owned().await.expect("never closed");
+        self.lock().pending.waits_since_first_attempt(&pod.metadata.uid).then_some(permit)
     }
 
     /// Tells the owner of a pod that the scheduler leaves it out.

@@ -293,6 +293,12 @@ impl Pending {
         self.entries.get(uid).map(|entry| (entry.queued, entry.attempts))
     }
 
+    /// Whether a pod was tried once, and no change has helped it since.
+    pub(crate) fn waits_since_first_attempt(&self, uid: &str) -> bool {
+        let entry = self.entries.get(uid);
+        entry.is_some_and(|entry| entry.attempts == 1 && matches!(entry.place, QueueState::Waiting { .. }))
+    }
+
     /// The number of pods by the reason for which they wait. The indexes know it without a search.
     pub(crate) fn waiting(&self) -> Waiting {
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);

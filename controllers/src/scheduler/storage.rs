@@ -257,10 +257,6 @@ impl<'a> UnboundClaim<'a> {
     }
 }
 
-/// A claim names a volume that the cache lacks.
-pub(super) const NO_VOLUME: &str =
-    "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
-
 /// The claims of one pod.
 pub(crate) struct Claims<'a> {
     storage: &'a Storage,
@@ -422,7 +418,7 @@ impl<'a> Claims<'a> {
 
     fn cannot_bind(&self, node: &Node) -> Option<&'static str> {
         if self.is_lost {
-            return Some(NO_VOLUME);
+            return Some("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
         }
         if self.locked.is_some() {
             return Some("node(s) unavailable due to a locked volume");

@@ -1,4 +1,4 @@
-//! The scheduler's loop with a transport that panics, and with pods that it has to give up.
+//! The scheduler's loop with a transport that panics or lags, and with pods that it has to give up.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -140,4 +140,48 @@ fn with_costly_gang(path: &str) -> Value {
         return json!([{ "metadata": metadata, "spec": { "schedulingPolicy": { "gang": { "minCount": 12 } } } }]);
     }
     items
+}
+
+/// A DaemonSet creates its pod as soon as a taint is removed, and the scheduler may hear of the pod first.
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_ahead_of_the_watch_of_nodes_gets_no_warning() {
+    assert_eq!(writes_if_taint_goes_after(Duration::from_millis(100)).await, (0, 0, 1));
+    assert_eq!(writes_if_taint_goes_after(Duration::from_secs(5)).await, (1, 1, 1));
+}
+
+/// The numbers of warnings, conditions and bindings for the pod `good`.
+async fn writes_if_taint_goes_after(delay: Duration) -> (usize, usize, usize) {
+    runtime::clock::simulate(jiff::Timestamp::now());
+    let writes = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&writes);
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let seen = Arc::clone(&seen);
+        async move {
+            let (path, query) = (request.uri().path().to_owned(), request.uri().query().unwrap_or_default());
+            let mut items = items(&path, "other");
+            let answer = if !query.contains("watch=true") {
+                if path == "/api/v1/nodes" {
+                    items[0]["spec"] = json!({ "taints": [{ "key": "k", "effect": "NoSchedule" }] });
+                }
+                json!({ "metadata": { "resourceVersion": "1" }, "items": items })
+            } else if path == "/api/v1/nodes" && query.contains("resourceVersion=1") {
+                tokio::time::sleep(delay).await;
+                items[0]["metadata"]["resourceVersion"] = json!("2");
+                json!({ "type": "MODIFIED", "object": items[0].clone() })
+            } else {
+                std::future::pending().await
+            };
+            let body = request.into_body().collect_bytes().await.unwrap();
+            seen.lock().unwrap().push(format!("{path} {}", String::from_utf8_lossy(&body)));
+            Ok::<_, Infallible>(Response::new(Body::from(format!("{answer}\n").into_bytes())))
+        }
+    });
+    let (client, config) =
+        (kube::Client::new(service, "default"), Config { is_elected: true, ..Config::default() });
+    let running = run(|_| client.clone(), config, 0, crate::Metrics::default(), CancellationToken::new());
+    tokio::time::timeout(Duration::from_secs(30), running).await.expect_err("it is not cancelled");
+    let count = |text: &str| {
+        writes.lock().unwrap().iter().filter(|write| write.contains("good") && write.contains(text)).count()
+    };
+    (count("FailedScheduling"), count("/status"), count("/binding"))
 }
