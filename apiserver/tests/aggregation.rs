@@ -198,6 +198,25 @@ async fn a_server_that_does_not_answer_is_reported_and_not_asked() {
     assert_eq!(group["preferredVersion"]["version"], "v1");
 }
 
+/// The alerts KubeAggregatedAPIDown and KubeAggregatedAPIErrors of kube-prometheus read these metrics.
+#[tokio::test]
+async fn an_outage_shows_in_the_metrics() {
+    let (client, sea) = (client().await, Loopback::start(answer).await);
+    let until_line = async |line: &str| {
+        let has_line = |page: &str| page.lines().any(|one| one == line);
+        until(&client, "/metrics", |_, page| page.as_str().is_some_and(has_line)).await;
+    };
+    register(&client, &sea).await;
+    until_line(r#"aggregator_unavailable_apiservice{name="v1.batch"} 0"#).await;
+    until_line(r#"aggregator_unavailable_apiservice{name="v1.sea.example.net"} 0"#).await;
+    must(&client, 200, "DELETE", "/api/v1/namespaces/default/services/hook", &Value::Null).await;
+    until_line(r#"aggregator_unavailable_apiservice{name="v1.sea.example.net"} 1"#).await;
+    until_line(
+        r#"aggregator_unavailable_apiservice_total{name="v1.sea.example.net",reason="ServiceNotFound"} 1"#,
+    )
+    .await;
+}
+
 #[tokio::test]
 async fn the_group_versions_of_the_cluster_are_registered() {
     let client = client().await;

@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/metrics`.
 
+pub(crate) mod evictions;
 pub(crate) mod probes;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use rustls::pki_types::pem::PemObject;
 use tokio_util::sync::CancellationToken;
 use values::metrics::{DEFAULT, Histogram, Text};
 
+use self::evictions::{Cause, Evictions};
 use self::probes::{Counts, Results};
 use crate::cgroups::Cgroups;
 use crate::model::observed::State;
@@ -83,7 +85,7 @@ struct Inner {
     node: OnceLock<Node>,
     cgroups: OnceLock<Arc<Cgroups>>,
     /// The end of the serving certificate.
-    expiry: OnceLock<Timestamp>,
+    expiry: Mutex<Option<Timestamp>>,
     operations: [Operation; OPERATIONS.len()],
     lists: Histogram,
     /// The end of the last list that succeeded.
@@ -95,6 +97,7 @@ struct Inner {
     rounds: [Histogram; Work::NAMES.len()],
     starts: Histogram,
     probes: Counts,
+    evictions: Evictions,
     rates: Rates,
     /// Sizes of volumes and logs.
     sizes: Sizes,
@@ -134,7 +137,7 @@ impl Default for Metrics {
         Self(Arc::new(Inner {
             node: OnceLock::new(),
             cgroups: OnceLock::new(),
-            expiry: OnceLock::new(),
+            expiry: Mutex::default(),
             operations: std::array::from_fn(|_| operation()),
             lists: Histogram::new(&DEFAULT),
             listed_at: Mutex::default(),
@@ -143,6 +146,7 @@ impl Default for Metrics {
             rounds: std::array::from_fn(|_| Histogram::new(&DEFAULT)),
             starts: Histogram::new(&START_SECONDS),
             probes: Counts::default(),
+            evictions: Evictions::default(),
             rates: Rates::default(),
             sizes: Sizes::default(),
             images_dir: Mutex::default(),
@@ -178,16 +182,14 @@ impl Metrics {
         let _ = self.0.cgroups.set(cgroups);
     }
 
-    /// Sets the serving certificate.
+    /// Sets the serving certificate, at the start and after each renewal.
     pub(crate) fn set_certificate(&self, pem: &str) {
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
         let expiry = der.and_then(|der| {
             let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
             Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
         });
-        if let Some(expiry) = expiry {
-            let _ = self.0.expiry.set(expiry);
-        }
+        *self.0.expiry.lock().unwrap_or_else(PoisonError::into_inner) = expiry;
     }
 
     /// Counts a call of a method such as `/runtime.v1.RuntimeService/Version`.
@@ -257,6 +259,11 @@ impl Metrics {
         self.0.starts.observe(took);
     }
 
+    /// Counts the eviction of a pod.
+    pub(crate) fn evicted(&self, cause: Cause) {
+        self.0.evictions.count(cause);
+    }
+
     /// Writes the metrics.
     pub fn write(&self, out: &mut Text) {
         self.write_node(out);
@@ -272,7 +279,9 @@ impl Metrics {
         let name = "kubelet_pod_start_duration_seconds";
         out.family(name, "histogram", "Time from the assignment of a pod until it runs.");
         self.0.starts.write(name, "", out);
-        if let Some(expiry) = self.0.expiry.get() {
+        self.0.evictions.write(out);
+        let expiry = *self.0.expiry.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(expiry) = expiry {
             let name = "kubelet_certificate_manager_server_ttl_seconds";
             out.family(name, "gauge", "Remaining lifetime of the serving certificate.");
             out.sample(name, "", expiry.duration_since(Timestamp::now()).as_secs());
@@ -400,6 +409,7 @@ mod tests {
         metrics.called("/runtime.v1.RuntimeService/RunPodSandbox", true, Duration::from_secs(1));
         metrics.called("/runtime.v1.RuntimeService/Unknown", true, Duration::from_secs(1));
         metrics.worked(Work::Kill, Duration::from_secs(1));
+        metrics.evicted(Cause::VolumeLimit);
         let mut out = Text::default();
         metrics.write(&mut out);
         let text = out.into_string();
@@ -410,8 +420,28 @@ mod tests {
             "kubelet_runtime_operations_total{operation_type=\"run_podsandbox\"} 1\n",
             "kubelet_runtime_operations_errors_total{operation_type=\"run_podsandbox\"} 1\n",
             "kubelet_pod_worker_duration_seconds_count{operation_type=\"kill\"} 1\n",
+            "kubelet_evictions{eviction_signal=\"emptydirfs.limit\"} 1\n",
+            "kubelet_evictions{eviction_signal=\"memory.available\"} 0\n",
         ] {
             assert!(text.contains(line), "{line} in {text}");
+        }
+    }
+
+    /// The metric kept the end of the first certificate, so Prometheus raised an alert for a node that had renewed it.
+    #[test]
+    fn the_lifetime_is_that_of_the_latest_certificate() {
+        let metrics = Metrics::default();
+        for (year, has_expired) in [(2001, true), (3001, false)] {
+            let mut params = rcgen::CertificateParams::default();
+            params.not_after = rcgen::date_time_ymd(year, 1, 1);
+            let key = rcgen::KeyPair::generate().expect("a key");
+            metrics.set_certificate(&params.self_signed(&key).expect("a certificate").pem());
+            let mut out = Text::default();
+            metrics.write(&mut out);
+            let text = out.into_string();
+            let (_, value) =
+                text.split_once("\nkubelet_certificate_manager_server_ttl_seconds ").expect("a sample");
+            assert_eq!(value.starts_with('-'), has_expired, "{year}");
         }
     }
 }

@@ -11,10 +11,11 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::images::{self, Collector};
 use super::plan::{self, Breach, History, Levels};
-use super::storage::{self, Meter, Usage};
+use super::storage::{self, Excess, Meter, Usage};
 use crate::container::NODE_LABEL;
 use crate::events::Severity;
 use crate::logs::remains;
+use crate::metrics::evictions::Cause;
 use crate::model::ending::Ending;
 use crate::model::failure::{PodFailure, Reason};
 use crate::model::observed::Observed;
@@ -101,7 +102,8 @@ impl Evictor<'_> {
         let limited = self.evictable().into_iter().filter(|(pod, _)| storage::is_limited(pod));
         let measured = self.storage(limited.collect()).await;
         let evictions = measured.iter().filter_map(|(pod, (_, excess))| {
-            Some(self.evict(pod, (excess.clone()?, BTreeMap::new()), 1, None))
+            let (cause, message) = excess.clone()?;
+            Some(self.evict(pod, cause, (message, BTreeMap::new()), 1, None))
         });
         futures::future::join_all(evictions.collect::<Vec<_>>()).await;
     }
@@ -145,7 +147,8 @@ impl Evictor<'_> {
             return;
         };
         let grace = breach.grace(&self.shared.options.kubelet);
-        self.evict(&pod, breach.explain(&pod, &containers), grace, Some(Timestamp::now())).await;
+        let cause = Cause::Shortage(breach.signal);
+        self.evict(&pod, cause, breach.explain(&pod, &containers), grace, Some(Timestamp::now())).await;
     }
 
     /// See [`plan::disks`]. Unless the disks are known to be separate, they count as one.
@@ -223,7 +226,7 @@ impl Evictor<'_> {
         self.pods.active().into_iter().filter(|(pod, _)| !resources::is_critical(pod)).collect()
     }
 
-    async fn storage(&self, pods: Vec<ObservedPod>) -> Vec<(Arc<Pod>, (Usage, Option<String>))> {
+    async fn storage(&self, pods: Vec<ObservedPod>) -> Vec<(Arc<Pod>, (Usage, Option<Excess>))> {
         if pods.is_empty() {
             return Vec::new();
         }
@@ -270,11 +273,13 @@ impl Evictor<'_> {
     async fn evict(
         &self,
         pod: &Pod,
+        cause: Cause,
         (message, annotations): (String, BTreeMap<String, String>),
         grace: i64,
         disrupted: Option<Timestamp>,
     ) {
         tracing::warn!(pod = spec::full_name(pod), reason = message.trim(), "evicting pod");
+        self.shared.options.metrics.evicted(cause);
         self.shared.recorder.annotated(pod, "Evicted", message.clone(), annotations);
         let ending = Ending { why: PodFailure { reason: Reason::Evicted, message }, grace, disrupted };
         let _ = tokio::time::timeout(

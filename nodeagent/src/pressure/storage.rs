@@ -9,12 +9,16 @@ use values::quantity;
 
 use super::plan::shown;
 use crate::Options;
+use crate::metrics::evictions::Cause;
 use crate::model::observed::Observed;
 use crate::model::{resources, spec};
 use crate::tree::TooDeep;
 use crate::usage::disk::{self, Size};
 
 const RESOURCE: &str = "ephemeral-storage";
+
+/// The kind of limit that a pod exceeds, and the message of its eviction.
+pub type Excess = (Cause, String);
 
 /// Reads directories, and therefore blocks.
 pub struct Meter<'a> {
@@ -69,9 +73,9 @@ fn on_disk(pod: &Pod) -> impl Iterator<Item = (&Volume, Option<u64>)> {
 
 impl Meter<'_> {
     /// What the pod uses, and upstream's message if that exceeds a limit.
-    pub fn read(&self, pod: &Pod, observed: &Observed) -> (Usage, Option<String>) {
+    pub fn read(&self, pod: &Pod, observed: &Observed) -> (Usage, Option<Excess>) {
         let pod_dir = self.options.pod_dir(spec::uid(pod));
-        let (mut total, mut excess) = (self.shared_files(&pod_dir, observed), None);
+        let (mut total, mut excess) = (self.shared_files(&pod_dir, observed), None::<String>);
         for (volume, limit) in on_disk(pod) {
             let Some(path) = crate::volumes::path(&pod_dir, volume) else { continue };
             let used = disk::count(&path, u64::MAX).unwrap_or_else(|(counted, error)| {
@@ -93,6 +97,7 @@ impl Meter<'_> {
                 ));
             }
         }
+        let mut excess = excess.map(|message| (Cause::VolumeLimit, message));
         let logs = self.options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
         let mut usage = Usage::default();
         for (_, container) in spec::containers(pod) {
@@ -107,18 +112,17 @@ impl Meter<'_> {
             let limit =
                 resources::whole(container.resources.as_ref().and_then(|own| own.limits.as_ref()), RESOURCE);
             if let Some(limit) = limit.filter(|limit| used.bytes > *limit) {
-                excess.get_or_insert(format!(
-                    "Container {} exceeded its local ephemeral storage limit \"{}\". ",
-                    container.name,
-                    shown(limit)
-                ));
+                let (name, limit) = (&container.name, shown(limit));
+                let message =
+                    format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". ");
+                excess.get_or_insert((Cause::ContainerLimit, message));
             }
         }
         if let Some(limit) = limit(pod).filter(|limit| total.bytes > *limit) {
-            excess.get_or_insert(format!(
-                "Pod ephemeral local storage usage exceeds the total limit of containers {}. ",
-                shown(limit)
-            ));
+            let limit = shown(limit);
+            let message =
+                format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ");
+            excess.get_or_insert((Cause::PodLimit, message));
         }
         (Usage { total, ..usage }, excess)
     }
@@ -168,7 +172,7 @@ mod tests {
         write(folder.path());
         let sandboxes = folder.path().join("sandboxes");
         let meter = Meter { options: &options, written: &BTreeMap::new(), sandboxes: Some(&sandboxes) };
-        let excess = meter.read(&pod, &observed).1;
+        let excess = meter.read(&pod, &observed).1.map(|(_, message)| message);
         crate::tree::remove(folder.path()).expect("removed");
         excess
     }

@@ -15,10 +15,12 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use super::plan::shown;
 use crate::events::Severity;
+use crate::metrics::evictions::Cause;
 use crate::model::ending::Ending;
 use crate::model::failure::{PodFailure, Reason};
 use crate::model::{resources, spec};
 use crate::pod_table::Pods;
+use crate::settings::Signal;
 use crate::shared::Shared;
 use crate::usage::disk::{self, VolumeUse};
 use crate::volumes::copies::room::{self, Gauge};
@@ -172,6 +174,7 @@ impl Census<'_> {
         }
         let message = format!("The node was low on disk space. {excess} ");
         tracing::warn!(pod = spec::full_name(pod), reason = message.trim(), "evicting pod");
+        self.shared.options.metrics.evicted(Cause::Shortage(Signal::NodeSpace));
         self.shared.recorder.pod(pod, Severity::Warning, "Evicted", message.clone());
         let why = PodFailure { reason: Reason::Evicted, message };
         let ending =

@@ -5,6 +5,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod admission;
+pub(crate) mod aggregated;
 mod clients;
 mod flow;
 mod health;
@@ -222,6 +223,7 @@ pub(crate) struct Metrics {
     pub(crate) clients: Clients,
     pub(crate) admission: admission::AdmissionMetrics,
     pub(crate) activity: activity::Activity,
+    pub(crate) outages: aggregated::Outages,
     pub(crate) health: health::HealthMetrics,
     pub(crate) trends: trends::Trends,
 }
@@ -247,6 +249,7 @@ impl Default for Metrics {
             clients: Clients::default(),
             admission: admission::AdmissionMetrics::default(),
             activity: activity::Activity::default(),
+            outages: aggregated::Outages::default(),
             health: health::HealthMetrics::default(),
             trends: trends::Trends::default(),
         }

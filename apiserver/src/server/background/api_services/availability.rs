@@ -10,7 +10,7 @@ use crate::remote::{AggregatedServer, ApiService, Backend, Services, url};
 use crate::resources::clock;
 use crate::resources::storage::objects::Objects;
 use crate::state::State;
-use kinds::apiregistration::{Condition, with_condition};
+use kinds::apiregistration::{Condition, is_available, with_condition};
 use kinds::tree;
 use mvcc::Revision;
 use schema::Tree;
@@ -85,7 +85,12 @@ async fn note(server: &State, service: &ApiService, condition: &Condition) -> bo
     let (Some(kind), Some(entry)) = (kind, entry) else { return true };
     let Ok(old) = server.codec.tree(kind, &entry, entry.revision) else { return true };
     let new = with_condition(&old, condition, &clock::seconds(clock::now(&server.seams)));
-    new == old || write_status(server, kind, &entry, &old, new).await
+    let is_outage = is_available(&old) && !is_available(&new);
+    let is_stored = new == old || write_status(server, kind, &entry, &old, new).await;
+    if is_outage && is_stored {
+        server.metrics.outages.count(&server.registered.load_full(), &service.name, condition.reason);
+    }
+    is_stored
 }
 
 async fn condition(server: &Arc<State>, service: &ApiService, remote: &AggregatedServer) -> Condition {
