@@ -247,7 +247,7 @@ fn describe(
         image,
         attempt,
         environment: inputs.environment,
-        mounts: mounts(round, container, attempt, inputs)?,
+        mounts: volumes::may_hang(|| mounts(round, container, attempt, inputs))?,
         resources: resources::container_resources(&round.pod, container, shared.cgroups.host()),
         node_name: &shared.options.node_name,
         seccomp: Seccomp { directory: &seccomp_dir, is_default: shared.options.kubelet.seccomp_default },

@@ -19,7 +19,7 @@ use crate::container::NODE_LABEL;
 use crate::model::spec;
 use crate::runtime::RuntimeError;
 use crate::shared::Shared;
-use crate::usage::disk::{FileSystem, Size, file_system};
+use crate::usage::disk::{FileSystem, Size};
 use crate::volumes;
 
 /// Time after which the metrics go without the volumes, because a file server does not answer.
@@ -83,9 +83,7 @@ fn claims(shared: &Shared, pods: &[Arc<Pod>]) -> BTreeMap<String, FileSystem> {
             |volume: &&Volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
         for volume in spec::needed_volumes(pod).filter(is_claim) {
             let Some(path) = volumes::path(&pod_dir, volume) else { continue };
-            let is_built_in = || volumes::place(&pod_dir, &volume.name).is_some();
-            let figures = summary::known_figures(shared.options.metrics.sizes(), &pod_dir, volume, &path)
-                .or_else(|| file_system(&path).filter(|_| path.is_dir() && !is_built_in()));
+            let figures = summary::known_figures(shared.options.metrics.sizes(), &pod_dir, volume, &path);
             let claim = label("persistentvolumeclaim", &volumes::claim_name(pod, volume));
             claims.extend(
                 figures.map(|figures| {

@@ -228,9 +228,10 @@ impl<'a> Disks<'a> {
         for volume in spec::spec(usage.pod).volumes.iter().flatten().filter(is_own) {
             let Some(path) = volumes::path(&pod_dir, volume) else { continue };
             let reported = known_figures(self.details.sizes, &pod_dir, volume, &path);
-            let size = reported.is_none().then(|| self.details.sizes.of(&path, Instant::now())).flatten();
+            let is_counted = reported.is_none() && !volumes::is_external(&pod_dir, volume);
+            let size = is_counted.then(|| self.details.sizes.of(&path, Instant::now())).flatten();
             let mut stats =
-                if reported.is_some() { self.whole(reported) } else { self.part(file_system(&path), size) };
+                if is_counted { self.part(file_system(&path), size) } else { self.whole(reported) };
             if volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some() {
                 let name = volumes::claim_name(usage.pod, volume);
                 stats["pvcRef"] = json!({ "name": name, "namespace": spec::namespace(usage.pod) });
@@ -257,11 +258,13 @@ impl<'a> Disks<'a> {
     }
 }
 
-/// The figures of a volume that need no walk through its files: those of its driver, of its image, or of the last
-/// measurement of a built-in directory, whose capacity is the size of its claim.
+/// The figures of a volume that need no walk through its files: those of its driver, of its file system, of its image, or
+/// of the last measurement of a built-in directory, whose capacity is the size of its claim.
 pub fn known_figures(sizes: &Sizes, pod_dir: &Path, volume: &Volume, path: &Path) -> Option<FileSystem> {
     let Some(place) = volumes::place(pod_dir, &volume.name) else {
-        return sizes.reported(path, Instant::now());
+        let now = Instant::now();
+        let mounted = || volumes::is_external(pod_dir, volume).then(|| sizes.mounted.of(path, now)).flatten();
+        return sizes.reported(path, now).or_else(mounted);
     };
     if volumes::copies::has_image(&place) {
         return file_system(&Path::new(ROOT).join(place.files()));

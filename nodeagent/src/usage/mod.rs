@@ -11,6 +11,7 @@ pub mod cgroup;
 pub mod disk;
 pub mod machine;
 pub mod measure;
+pub mod mounted;
 pub mod network;
 pub mod rates;
 pub mod resource;

@@ -26,7 +26,7 @@ use super::error::{ClaimError, ExpansionError, FailureKind};
 use super::layout::{self, ClaimFiles, Record};
 use super::{
     Request, Volume, VolumeError, copies, csi, disk, empty_dir, expansion, flex, holders, host_path, labels,
-    mounts, nfs, ownership,
+    may_hang, mounts, nfs, ownership,
 };
 use crate::model::spec;
 use crate::shared::Shared;
@@ -206,11 +206,11 @@ async fn mounted(request: Request<'_>, claim: &Value, volume: &Value) -> Result<
 async fn of_node(request: Request<'_>, spec: &Value) -> Result<(), VolumeError> {
     let (source, is_read_only, files) = (source(spec)?, only_reads(&request), files(&request));
     let named = Path::new(&source.path);
-    let has_file_system = named.metadata().is_ok_and(|file| file.file_type().is_block_device());
+    let has_file_system = may_hang(|| named.metadata()).is_ok_and(|file| file.file_type().is_block_device());
     if !has_file_system {
         host_path::check(&source)?;
     }
-    let from = std::fs::canonicalize(named).map_err(VolumeError::io("open", named))?;
+    let from = may_hang(|| std::fs::canonicalize(named)).map_err(VolumeError::io("open", named))?;
     files.set(Record::Source, &from)?;
     if files.is_mounted()? {
         return Ok(());
@@ -249,7 +249,7 @@ async fn expand_local(request: Request<'_>, claim: &Value, volume: &Value) -> Re
         return Ok(());
     }
     let grow = |_| async move {
-        let device = files(&request).get(Record::Source).filter(|source| !source.is_dir());
+        let device = files(&request).get(Record::Source).filter(|source| !may_hang(|| source.is_dir()));
         let Some(device) = device else { return Ok(()) };
         let grown = disk::grow(&device, source, request.path).await;
         grown.map_err(|error| ExpansionError::Failed { kind: FailureKind::Final, message: error.to_string() })
@@ -393,7 +393,7 @@ fn source(volume: &Value) -> Result<HostPathVolumeSource, ClaimError> {
 }
 
 fn mount(from: &Path, path: &Path) -> Result<(), VolumeError> {
-    let opened = std::fs::File::open(from).map_err(VolumeError::io("open", from))?;
+    let opened = may_hang(|| std::fs::File::open(from)).map_err(VolumeError::io("open", from))?;
     empty_dir::directory(path)?;
     mounts::bind_fd(&opened.into(), path)
 }

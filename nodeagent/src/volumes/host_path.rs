@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, Volume as Spec};
 
 use super::error::HostPathError;
-use super::{Request, Volume, VolumeError};
+use super::{Request, Volume, VolumeError, may_hang};
 
 pub struct HostPath;
 
@@ -36,6 +36,13 @@ impl Volume for HostPath {
 
 /// Checks that the path has the requested type, and creates it if the type permits that.
 pub fn check(source: &HostPathVolumeSource) -> Result<(), VolumeError> {
+    match source.type_.as_deref().unwrap_or_default() {
+        "" => Ok(()),
+        wanted => may_hang(|| check_type(source, wanted)),
+    }
+}
+
+fn check_type(source: &HostPathVolumeSource, wanted: &str) -> Result<(), VolumeError> {
     let path = Path::new(&source.path);
     let kind = std::fs::metadata(path).ok().map(|metadata| metadata.file_type());
     let is = |ok: bool, expected: &'static str| -> Result<(), VolumeError> {
@@ -44,8 +51,7 @@ pub fn check(source: &HostPathVolumeSource) -> Result<(), VolumeError> {
         }
         Err(HostPathError::WrongType { path: source.path.clone(), expected }.into())
     };
-    match source.type_.as_deref().unwrap_or_default() {
-        "" => Ok(()),
+    match wanted {
         "DirectoryOrCreate" => {
             if kind.is_none() {
                 create_directory(path)?;

@@ -22,7 +22,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 
 use super::error::VolumeError;
 use super::volume::volumes_dir;
-use super::{empty_dir, mounts};
+use super::{empty_dir, may_hang, mounts};
 
 pub(super) const LOCAL: &str = "kubernetes.io~local-volume";
 pub(super) const ISCSI: &str = "kubernetes.io~iscsi";
@@ -99,7 +99,7 @@ impl ClaimFiles<'_> {
 
     /// Whether the volume is mounted or is a hostPath, so that setting it up has nothing left to do.
     pub(super) fn is_mounted(self) -> Result<bool, VolumeError> {
-        if self.file(Record::HostPath).exists() {
+        if self.get(Record::HostPath).is_some() && may_hang(|| self.file(Record::HostPath).exists()) {
             return Ok(true);
         }
         match self.get(Record::Mount) {
@@ -146,7 +146,7 @@ impl ClaimFiles<'_> {
     ) -> Result<PathBuf, VolumeError> {
         let directory = volumes_dir(self.pod_dir, plugin);
         let (usual, other) = (directory.join(volume), directory.join(format!("{volume}~claim")));
-        let is_earlier = (usual.is_symlink() || is_mounted(&usual)?) && !self.is_recorded(&usual)?;
+        let is_earlier = (is_mounted(&usual)? || usual.is_symlink()) && !self.is_recorded(&usual)?;
         let path = if is_contested || is_earlier { other } else { usual };
         self.set(Record::Mount, &path)?;
         Ok(path)

@@ -20,6 +20,7 @@ mod error;
 mod expansion;
 mod flex;
 mod freezing;
+mod hanging;
 mod holders;
 mod host_path;
 pub mod image;
@@ -50,6 +51,7 @@ pub use self::claim::{check_node, claim_name, groups, place, pods_with, source_n
 pub use self::csi::{in_use, report as report_in_use, unstage_left};
 pub use self::error::VolumeError;
 use self::error::{ClaimError, CsiError};
+pub use self::hanging::may_hang;
 pub use self::volume::Context;
 use self::volume::{Request, Volume, is_generated, volumes_dir};
 use crate::locks::KeyedGuard;
@@ -109,6 +111,11 @@ pub fn path(pod_dir: &Path, volume: &Spec) -> Option<PathBuf> {
 /// Whether no container can write to the volume.
 pub fn is_read_only(volume: &Spec) -> bool {
     type_of(volume).is_some_and(|kind| kind.is_read_only(volume))
+}
+
+/// Whether the files of the volume may be on a file server, because the agent neither writes them nor provides the volume.
+pub fn is_external(pod_dir: &Path, volume: &Spec) -> bool {
+    volume.empty_dir.is_none() && !is_generated(volume) && place(pod_dir, &volume.name).is_none()
 }
 
 /// Sets up the volumes that the pod needs. Returns the first failure.

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, unmount};
 use values::mountinfo;
 
-use super::VolumeError;
+use super::{VolumeError, may_hang};
 
 /// The options of a bind mount that forbid something: the name, the flag, and how `statvfs` shows it.
 const RESTRICTIONS: [(&str, MountFlags, StatVfsMountFlags); 4] = [
@@ -71,7 +71,7 @@ pub fn restrict(path: &Path, options: &[&str]) -> Result<(), VolumeError> {
     if (wanted | preferred).is_empty() {
         return Ok(());
     }
-    let restricted = rustix::fs::statvfs(path).and_then(|system| {
+    let restricted = may_hang(|| rustix::fs::statvfs(path)).and_then(|system| {
         let present = RESTRICTIONS.iter().filter(|(_, _, shown)| system.f_flag.contains(*shown));
         let flags = present.fold(MountFlags::BIND | wanted, |all, (_, flag, _)| all | *flag);
         // A user namespace cannot change how the times of access are kept.
@@ -141,7 +141,8 @@ pub fn is_mounted(path: &Path) -> io::Result<bool> {
 
 /// Unmounts what is mounted on `path`, if anything. Open files stay usable, so that no process can delay this.
 pub fn detach(path: &Path) -> io::Result<()> {
-    match unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
+    // With the last mount of a share, the kernel ends its session with the file server.
+    match may_hang(|| unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)) {
         // Not a mount point, or already removed.
         Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
         Err(error) => Err(error.into()),

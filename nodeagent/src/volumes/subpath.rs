@@ -111,8 +111,9 @@ fn make_beneath(root: &OwnedFd, relative: &Path) -> Result<(), Errno> {
 
 /// Creates the mount point: a file for a file, a directory for a directory.
 fn prepare_target(found: &OwnedFd, target: &Path) -> Result<(), VolumeError> {
-    if target.exists() {
-        // The previous container of this name may have left its mount.
+    // The previous container of this name may have left its mount. If the file server has deleted that directory, the question
+    // fails with ESTALE.
+    if target.try_exists().unwrap_or(true) {
         mounts::unmount_below(target).map_err(VolumeError::io("unmount", target))?;
     }
     let metadata = fstat(found).map_err(VolumeError::io("read the metadata of", target))?;

@@ -23,7 +23,7 @@ use crate::registration::csi_node;
 use crate::shared::Shared;
 use crate::state::State;
 use crate::volumes::error::CsiError;
-use crate::volumes::{VolumeError, ownership};
+use crate::volumes::{VolumeError, may_hang, ownership};
 
 /// Time after which a pod reports that its volume is not attached, as upstream.
 const ATTACH_MAX: Duration = Duration::from_mins(2);
@@ -103,7 +103,8 @@ async fn stage(
 ) -> Result<MountRecord, VolumeError> {
     let mut mounted = before.clone();
     begin(&state, &key, &mut mounted, MountPhase::Staging).await?;
-    directory(Path::new(&request.staging))?;
+    // The driver may have mounted a share there before.
+    may_hang(|| directory(Path::new(&request.staging)))?;
     let Err(error) = socket.call::<()>("/csi.v1.Node/NodeStageVolume", &request).await else {
         return Ok(mounted);
     };
