@@ -8,9 +8,10 @@
 
 mod announce;
 mod assign;
+mod contest;
 mod plan;
 mod pool;
 mod sharing;
 
 pub(crate) use announce::{Exposures, TABLE, announce};
-pub use assign::{ADDRESS_LOST, assign, check_pool};
+pub use assign::{ADDRESS_LOST, assign, check_pool, withdraw};

@@ -64,11 +64,10 @@ pub(super) async fn lead(
         false => ingress::remove(client.clone(), stop.clone()).boxed(),
     }];
     let assign = |stop| netproxy::balancer::assign(client.clone(), ports.clone(), stop);
-    tasks.extend(
-        features
-            .has(Feature::Servicelb)
-            .then(|| restarting("load-balancer", stop.clone(), assign).map(drop).boxed()),
-    );
+    tasks.push(match features.has(Feature::Servicelb) {
+        true => restarting("load-balancer", stop.clone(), assign).map(drop).boxed(),
+        false => netproxy::balancer::withdraw(client.clone()).boxed(),
+    });
     tasks.extend(features.has(Feature::NetworkPolicy).then(|| let_nodes_read_pods(client.clone()).boxed()));
     stop.run_until_cancelled(join_all(tasks)).await;
 }

@@ -35,13 +35,21 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 const ANNOUNCEMENTS: u64 = 5;
 const RETRY: Duration = Duration::from_secs(2);
 
-/// The Services with addresses to announce.
+/// What the proxy tells the announcer.
 #[derive(Clone, Default)]
-pub struct Exposures(watch::Sender<BTreeMap<ServiceId, Exposure>>);
+pub struct Exposures {
+    /// The Services with addresses to announce.
+    announced: watch::Sender<BTreeMap<ServiceId, Exposure>>,
+    /// Whether a Service has had an address of any load balancer.
+    has_address: watch::Sender<bool>,
+}
 
 impl Exposures {
     pub fn set(&self, id: &ServiceId, exposure: Exposure) {
-        self.0.send_if_modified(|all| match exposure.announced.is_empty() {
+        if exposure.has_address {
+            self.has_address.send_replace(true);
+        }
+        self.announced.send_if_modified(|all| match exposure.announced.is_empty() {
             true => all.remove(id).is_some(),
             false => all.insert(id.clone(), exposure.clone()) != Some(exposure),
         });
@@ -50,11 +58,13 @@ impl Exposures {
 
 /// Runs for the node with this name and address.
 pub async fn announce(client: Client, name: String, own: IpAddr, mode: ProxyMode, exposures: Exposures) {
-    let mut exposed = exposures.0.subscribe();
-    drop(exposed.wait_for(|all| !all.is_empty()).await);
     if mode == ProxyMode::Ipvs {
+        // Also for the addresses of MetalLB or kube-vip, which ask for `strictARP` of upstream's proxy.
+        drop(exposures.has_address.subscribe().wait_for(|has| *has).await);
         settings::hide_dummy_addresses();
     }
+    let mut exposed = exposures.announced.subscribe();
+    drop(exposed.wait_for(|all| !all.is_empty()).await);
     loop {
         let mut announcer = Announcer {
             name: &name,

@@ -8,8 +8,10 @@ use futures::future::BoxFuture;
 use json_tree::{Value, json};
 use runtime::events::Style;
 use runtime::{Cache, Client, Key, PatchKind, Recorder, Regarding, Severity, Source};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::contest::Contests;
 use super::plan::{self, Inputs, Outcome};
 use super::pool::Pool;
 use crate::model::BALANCER_CONDITION;
@@ -30,6 +32,35 @@ pub fn assign(client: Client, server_ports: Vec<u16>, stop: CancellationToken) -
     })
 }
 
+/// Takes back what [`assign`] has written, so that another load balancer finds the Services as new ones, and the nodes announce
+/// nothing beside it.
+pub async fn withdraw(client: Client) {
+    loop {
+        let listed =
+            client.list::<Object>(&SERVICES, "", &[("fieldSelector", "spec.type=LoadBalancer")]).await;
+        let mut is_done = listed.is_ok();
+        for service in listed.iter().flat_map(|list| &list.items) {
+            let Some(patch) = withdrawal(service) else { continue };
+            let (key, addresses) = (service.metadata.key(), Vec::from_iter(plan::present(service)));
+            tracing::info!(service = %key, ?addresses, "the built-in load balancer is disabled and leaves a Service");
+            is_done &= write(&client, &key, &patch).await.is_some();
+        }
+        if is_done {
+            return;
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+fn withdrawal(service: &Object) -> Option<Value> {
+    plan::own_condition(service)?;
+    let mut status = json!({"conditions": [{"type": BALANCER_CONDITION, "$patch": "delete"}]});
+    if plan::is_ours(service) {
+        status["loadBalancer"] = json!({"ingress": []});
+    }
+    Some(json!({"metadata": {"resourceVersion": service.metadata.resource_version}, "status": status}))
+}
+
 async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
     let mut caches = Caches::new(client.clone());
     let services = caches.follow::<Object>(Source::all(&SERVICES).fields("spec.type=LoadBalancer"), |_| true);
@@ -44,12 +75,13 @@ async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
             .is_some_and(|service| service.spec["externalTrafficPolicy"] == "Local")
     });
     caches.listed().await;
-    let mut ours = BTreeSet::new();
+    let (mut ours, mut contests) = (BTreeSet::new(), Contests::default());
     loop {
         let all = services.all();
         let reserved: Vec<u16> =
             server_ports.iter().copied().chain(node_ports(&of_cluster).into_iter().flatten()).collect();
-        let outcomes = outcomes(&all, &reserved, &settings, &nodes, &slices);
+        let mut outcomes = outcomes(&all, &reserved, &settings, &nodes, &slices);
+        contests.refuse(&all, &mut outcomes, Instant::now());
         let (mut written, mut has_failed) = (0, false);
         let current =
             all.iter().filter(|service| plan::is_ours(service)).map(|service| service.metadata.key());
@@ -80,6 +112,8 @@ async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
         }
         if has_failed {
             tokio::time::sleep(RETRY).await
+        } else if let Some(end) = contests.next_attempt() {
+            drop(tokio::time::timeout_at(end, caches.changed()).await);
         } else {
             caches.changed().await
         }
@@ -200,6 +234,18 @@ async fn write(client: &Client, service: &Key, patch: &Value) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_withdrawal_removes_only_our_addresses() {
+        let mut service = Object::default();
+        assert_eq!(withdrawal(&service), None);
+        let outcome = Ok(vec![([192, 0, 2, 1].into(), "VIP")]);
+        service.status = patch(&service, &outcome).expect("a change")["status"].clone();
+        assert_eq!(withdrawal(&service).expect("a change")["status"]["loadBalancer"], json!({"ingress": []}));
+        service.status["loadBalancer"] = json!({"ingress": [{"ip": "192.0.2.2"}]});
+        let status = withdrawal(&service).expect("a change")["status"].clone();
+        assert_eq!(status, json!({"conditions": [{"type": BALANCER_CONDITION, "$patch": "delete"}]}));
+    }
 
     #[test]
     fn the_condition_says_whether_an_address_was_lost() {

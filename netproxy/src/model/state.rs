@@ -49,6 +49,8 @@ pub struct State {
 pub struct Exposure {
     /// The addresses that one of the nodes announces.
     pub announced: Vec<IpAddr>,
+    /// Whether the nodes accept packets for an address of a load balancer, whoever announces it.
+    pub has_address: bool,
     /// With `externalTrafficPolicy: Local`, the nodes with ready backends and the number of these.
     pub nodes: Option<BTreeMap<String, usize>>,
     /// The port at which each node says whether it has backends.
@@ -137,7 +139,8 @@ impl State {
             pods.into_iter().for_each(|(node, _)| *nodes.entry(node.clone()).or_default() += 1);
             nodes
         });
-        Exposure { announced: announced(service), nodes, health_port: service.health_port }
+        let has_address = !service.balancer.is_empty();
+        Exposure { announced: announced(service), has_address, nodes, health_port: service.health_port }
     }
 
     /// Adds or replaces an EndpointSlice. Returns the Services whose frontends may have changed.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use json_tree::{Value, json};
-use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{NAMESPACES, Object, SERVICES, items, port};
+use netproxy::model::{BALANCER_CONDITION, INGRESS_NAMESPACE};
+use netproxy::views::{NAMESPACES, Object, SERVICES, SLICES, items, port};
 use runtime::{Client, DeleteOptions, PatchKind, Resource, failure};
 
 use super::plan::Plan;
@@ -24,6 +24,22 @@ pub struct Writer<'a> {
     pub source: &'a str,
 }
 
+/// MetalLB announces only a Service that has a ready endpoint. An entrance needs none, because each node sends its packets to its
+/// own proxy. Its cluster IP therefore stands for all nodes.
+fn slice_for_another_balancer(Object { metadata, spec, status, .. }: &Object) -> Option<Value> {
+    let is_built_in = items(&status["conditions"]).iter().any(|one| one["type"] == BALANCER_CONDITION);
+    if is_built_in || items(&status["loadBalancer"]["ingress"]).is_empty() {
+        return None;
+    }
+    let labels = json!({"kubernetes.io/service-name": metadata.name, "endpointslice.kubernetes.io/managed-by": "kontiki-ingress"});
+    let owner = json!({"apiVersion": "v1", "kind": "Service", "name": metadata.name, "uid": metadata.uid});
+    Some(json!({
+        "metadata": {"labels": labels, "ownerReferences": [owner]},
+        "addressType": items(&spec["ipFamilies"]).first()?.clone(),
+        "endpoints": [{"addresses": [spec["clusterIP"].clone()], "conditions": {"ready": true}}],
+    }))
+}
+
 impl Writer<'_> {
     pub async fn entrance(&self, plan: &Plan, present: Option<&Object>) -> WriteResult {
         let ports = present
@@ -33,7 +49,8 @@ impl Writer<'_> {
         let has_address = present
             .is_none_or(|service| plan.address.is_null() || service.spec["loadBalancerIP"] == plan.address);
         if ports.collect::<BTreeSet<_>>() == plan.ports && has_address {
-            return Ok(());
+            let Some(slice) = present.and_then(slice_for_another_balancer) else { return Ok(()) };
+            return self.apply(&SLICES, self.name, slice).await;
         }
         if plan.ports.is_empty() {
             return delete(self.client, &SERVICES, self.name).await;
