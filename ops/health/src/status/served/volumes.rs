@@ -3,12 +3,12 @@
 //!
 //! Volumes change the health of the cluster if they are lost or full, or lack the backups that the schedule promises.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api_objects::copies::{self, FULL, LOCK, MISSING_DISK, OVERSIZED, STRAY, VolumeCopy};
 use api_objects::directories::{self, HOSTNAME, USED, annotation};
 use api_objects::node_affinity::{NodeIdentity, NodeSelector};
-use api_objects::tree::{at, str_at};
+use api_objects::tree::{at, list_at, str_at};
 use api_objects::volume_backups::{self, INTERVAL, SETTING, Status};
 use api_objects::volume_operations::{LABEL, Summary};
 use jiff::{SignedDuration, Timestamp};
@@ -85,7 +85,13 @@ impl<'a> Volumes<'a> {
         let (served, lost): (Vec<&Value>, Vec<&Value>) = own
             .iter()
             .partition(|volume| hosts.get(directories::hostname(volume)).is_some_and(|node| is_ready(node)));
-        let mut found = lost_nodes(&lost, &hosts, now);
+        let survivors = BTreeSet::from_iter(
+            served.iter().filter_map(|volume| Some(self.operator(volume)?["uid"].as_str())),
+        );
+        let operator = |volume: &Value| {
+            self.operator(volume).filter(|owner| survivors.contains(&owner["uid"].as_str())).cloned()
+        };
+        let mut found = lost_nodes(&lost, &hosts, &operator, now);
         found.extend(self.without_node(&foreign, &hosts));
         if has_schedule {
             found.extend(self.of_backups(&served, now));
@@ -240,6 +246,15 @@ impl<'a> Volumes<'a> {
         .collect()
     }
 
+    /// The reference to the custom resource that controls the claim of a volume, such as a Cluster of CloudNativePG.
+    fn operator(&self, volume: &Value) -> Option<&Value> {
+        let claim = self.claims.get(str_at(volume, "spec.claimRef.uid"))?;
+        // The built-in groups whose objects own claims have no dot in their names.
+        let is_custom =
+            |owner: &&Value| owner["controller"] == true && str_at(owner, "apiVersion").contains('.');
+        list_at(claim, "metadata.ownerReferences").iter().find(is_custom)
+    }
+
     fn stray_copies(&self) -> Option<Finding> {
         let copies = self.nodes.iter().flat_map(|node| {
             let name = &node.metadata.name;
@@ -299,25 +314,51 @@ fn missing_disk(node: &Object) -> Option<Finding> {
 }
 
 /// One finding for each host that does not serve its built-in volumes.
-fn lost_nodes(volumes: &[&Value], hosts: &Hosts<'_>, now: Timestamp) -> Vec<Finding> {
+fn lost_nodes(
+    volumes: &[&Value],
+    hosts: &Hosts<'_>,
+    operator: &dyn Fn(&Value) -> Option<Value>,
+    now: Timestamp,
+) -> Vec<Finding> {
     let mut lost = BTreeMap::<&str, Vec<&Value>>::new();
     volumes.iter().for_each(|volume| lost.entry(directories::hostname(volume)).or_default().push(volume));
     let findings = lost.iter().map(|(host, volumes)| {
         let here = volumes.iter();
         let claims = named(here.clone().map(|volume| with_backup(volume, now))).unwrap_or_default();
-        let (name, state) =
-            hosts.get(host).map_or((*host, "is not in the cluster"), |node| (&*node.metadata.name, "is not Ready"));
-        let fix = match here.clone().any(|volume| Status::of(volume).last.is_some()) {
-            true => format!(
-                "bring the node back; if it is lost, start the claims elsewhere from their backups: kontiki volume recover --from-node {}", word(name)
-            ),
-            false => "bring the node back; if it is lost, so is the data: delete the claims and their pods to start empty".to_owned(),
-        };
+        let (name, state) = hosts
+            .get(host)
+            .map_or((*host, "is not in the cluster"), |node| (&*node.metadata.name, "is not Ready"));
+        let fix = format!("bring the node back; if it is lost, {}", after_loss(name, volumes, operator));
         let what = format!("node {name} {state}, and has the volumes of these claims: {claims}");
         let explains = here.map(|volume| subject(volume)).collect();
         Finding { explains, ..Finding::new(Name::VolumeLost, format!("node/{name}"), what, fix) }
     });
     findings.collect()
+}
+
+/// What to do with the volumes of a lost node. `operator` returns the owner of a claim if that has volumes on other nodes too. It
+/// has probably replicated the data, so that a backup is the worse source.
+fn after_loss(node: &str, volumes: &[&Value], operator: &dyn Fn(&Value) -> Option<Value>) -> String {
+    let replicas = named(volumes.iter().filter_map(|volume| {
+        let owner = operator(volume)?;
+        Some(format!("{} ({} {})", claim(volume), word(str_at(&owner, "kind")), word(str_at(&owner, "name"))))
+    }));
+    let others = Vec::from_iter(volumes.iter().filter(|volume| operator(volume).is_none()));
+    let usual = match others.iter().any(|volume| Status::of(volume).last.is_some()) {
+        true => format!(
+            "start the claims elsewhere from their backups: kontiki volume recover --from-node {}",
+            word(node)
+        ),
+        false if replicas.is_some() => {
+            "the data is lost: delete them and their pods to start empty".to_owned()
+        }
+        false => "so is the data: delete the claims and their pods to start empty".to_owned(),
+    };
+    let Some(replicas) = replicas else { return usual };
+    let advice = format!(
+        "check that their operators have replicas on the other nodes, and delete these claims with their pods: {replicas}"
+    );
+    if others.is_empty() { advice } else { format!("{advice}; for the other claims, {usual}") }
 }
 
 fn claim(volume: &Value) -> String {

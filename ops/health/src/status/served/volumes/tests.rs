@@ -86,6 +86,26 @@ fn the_claims_of_a_lost_node_are_named_with_their_backups() {
 }
 
 #[test]
+fn a_replica_of_a_database_is_not_recovered_from_its_backup() {
+    for (version, expected) in
+        [("postgresql.cnpg.io/v1", "pods: shop/replica (Cluster db)"), ("apps/v1", "volume recover")]
+    {
+        let mut all = backed_up(ready(), 12, false, None);
+        let owners =
+            json!([{"apiVersion": version, "kind": "Cluster", "name": "db", "uid": "o", "controller": true}]);
+        let mut claim = all.claims["u"].clone();
+        claim["metadata"]["ownerReferences"] = owners;
+        all.claims.insert("u".to_owned(), claim.clone());
+        (claim["metadata"]["name"], claim["metadata"]["uid"]) = ("replica".into(), "r".into());
+        let mut lost = provisioning::volume(&claim, &json!({}), "gone", Some(copies::FIRST));
+        lost["metadata"] = all.bound[0]["metadata"].clone();
+        all.bound.push(lost);
+        all.claims.insert("r".to_owned(), claim);
+        check(&all, false, &["node gone is not in the cluster", expected]);
+    }
+}
+
+#[test]
 fn a_local_volume_of_another_provisioner_is_named_when_its_node_is_gone() {
     for (mut all, expected) in [(cluster(None), &["Degraded", "shop/data (on h)"][..]), (ready(), &[])] {
         all.bound[0]["spec"]["local"]["path"] = "/data".into();
