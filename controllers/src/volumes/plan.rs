@@ -289,6 +289,12 @@ pub(super) fn claim_side(claim: &Value, volume: &Value) -> Option<Value> {
     if annotation(claim, COMPLETED).is_none() {
         annotate(&mut bound, COMPLETED, "yes");
     }
+    // A tool that copies the claim, such as Velero, would create one that waits for an operation which has long ended.
+    if annotation(claim, provisioning::FILLED_BY).is_some()
+        && let Some(annotations) = bound["metadata"]["annotations"].as_object_mut()
+    {
+        annotations.remove(provisioning::FILLED_BY);
+    }
     (bound != *claim).then_some(bound)
 }
 

@@ -188,6 +188,8 @@ fn a_claim_with_a_data_source_gets_no_empty_volume() {
     }
     annotate(&mut plain, provisioning::FILLED_BY, "a1");
     assert_eq!(step(&plain, &["free 1Gi class=x"], &class), "provision n");
+    let bound = claim_side(&plain, &volume("filled 1Gi class=x ref=n/c/u")).expect("a change");
+    assert!(!wants_data(&bound), "a copy of a bound claim must not wait for the operation");
 }
 
 #[test]
