@@ -81,9 +81,16 @@ pub fn check_role(
     Ok(())
 }
 
-/// Checks whether `user` may write this RoleBinding or ClusterRoleBinding. For an update, call
-/// [`changes_only_collection`] first, because such an update is not checked.
-pub fn check_binding(authorizer: &Authorizer<'_>, user: &UserInfo, binding: &Tree) -> Result<(), Refusal> {
+/// Checks whether `user` may write this RoleBinding or ClusterRoleBinding. `old` is the stored binding if it is being updated.
+pub fn check_binding(
+    authorizer: &Authorizer<'_>,
+    user: &UserInfo,
+    binding: &Tree,
+    old: Option<&Tree>,
+) -> Result<(), Refusal> {
+    if old.is_some_and(|old| changes_only_collection(binding, old)) {
+        return Ok(());
+    }
     let (resource, namespace) = match binding["kind"] == "ClusterRoleBinding" {
         true => ("clusterrolebindings", ""),
         false => ("rolebindings", binding["metadata"]["namespace"].as_str().unwrap_or_default()),

@@ -303,7 +303,7 @@ fn users_cannot_bind_roles_with_permissions_they_do_not_have() {
     let chain = Authorizer::new(&index, &graph);
     let check = |user: &str, binding: Tree, want: &str| {
         let user = UserInfo::authenticated(user, &[]);
-        let got = check_binding(&chain, &user, &binding).map_err(|refusal| refusal.to_string());
+        let got = check_binding(&chain, &user, &binding, None).map_err(|refusal| refusal.to_string());
         let got = got.err().unwrap_or_default();
         assert!(got.starts_with(want) && got.is_empty() == want.is_empty(), "{got}");
     };

@@ -19,7 +19,7 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
     let authorizer = permissions.authorizer();
     let outcome = match review.kind.resource.plural.as_str() {
         "roles" | "clusterroles" => escalation::check_role(&authorizer, &context.user, object, old),
-        _ => escalation::check_binding(&authorizer, &context.user, object),
+        _ => escalation::check_binding(&authorizer, &context.user, object, old),
     };
     outcome.map_err(|refusal| match refusal {
         Refusal::Forbidden(forbidden) => ApiError::Denied(forbidden),

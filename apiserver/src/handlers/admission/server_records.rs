@@ -27,6 +27,10 @@ const CONFIG_MAPS: [&str; 8] = [
 const INVITATION: &str = "kontiki-invitation-";
 const REFUSAL: &str = "it is a record that the servers act on, so a change needs all permissions in the cluster; \
     use the command of kontiki that writes it, as an administrator";
+/// Velero puts this label on what it restores.
+const RESTORED_LABEL: &str = "velero.io/restore-name";
+const FOREIGN: &str = "it is a record of the servers of the cluster that was backed up, and would make these servers use its \
+    backups, tokens or operations; restore with --exclude-namespaces kube-system";
 
 pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let context = review.context;
@@ -37,10 +41,14 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
     let is_it = |object: &&Tree| is_record((&resource.group, &resource.plural), object);
     let Some(record) = [object].into_iter().chain(old).find(is_it) else { return Ok(()) };
     let name = tree::str_at(record, "metadata.name");
+    let is_restored = |record: &Tree| !record["metadata"]["labels"][RESTORED_LABEL].is_null();
+    if is_restored(object) && !old.is_some_and(is_restored) {
+        return Err(ApiError::forbidden(&review.kind.group_resource, name, FOREIGN.to_owned()));
+    }
     // The garbage collector deletes the Lease of an invitation after its Secret. Without the Lease, the token ends.
     let is_collected = object.is_null() && !tree::list_at(record, "metadata.ownerReferences").is_empty();
     if (is_collected && resource.plural == "leases" && name.starts_with(INVITATION))
-        || old.is_some_and(|old| content(old) == content(object))
+        || old.is_some_and(|old| content(old) == content(object) && has_same_end(object, old))
     {
         return Ok(());
     }
@@ -81,7 +89,18 @@ fn is_of_manifest(name: &str) -> bool {
 
 /// What a write changes. A migration of the storage writes every object again without a change.
 fn content(object: &Tree) -> impl PartialEq {
-    let metadata = ["name", "labels", "annotations", "ownerReferences", "finalizers"];
+    let metadata = ["name", "labels", "annotations", "ownerReferences"];
     let fields = ["data", "binaryData", "immutable", "spec"];
     (metadata.map(|field| &object["metadata"][field]), fields.map(|field| &object[field]))
+}
+
+/// Whether the finalizers stay as they are, except for those that the garbage collector removes during a deletion.
+fn has_same_end(object: &Tree, old: &Tree) -> bool {
+    let is_deleting = !old["metadata"]["deletionTimestamp"].is_null();
+    let others = |record: &Tree| {
+        let mut names = tree::list_at(record, "metadata.finalizers").to_vec();
+        names.retain(|name| !(is_deleting && (*name == "foregroundDeletion" || *name == "orphan")));
+        names
+    };
+    others(object) == others(old)
 }

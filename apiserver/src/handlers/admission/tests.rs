@@ -1,5 +1,6 @@
 //! Tests of the asynchronous phases under conflicts: a reviewer is asked again only about an object that has changed.
 
+mod collection;
 mod plugins;
 mod records;
 

@@ -58,6 +58,9 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
         let (object, path) =
             (json!({"metadata": {"name": name, "labels": labels}}), format!("{collection}/{name}"));
         assert_eq!(code("writer", "POST", collection, &object).await, 403, "{path}");
+        let mut restored = object.clone();
+        restored["metadata"]["labels"]["velero.io/restore-name"] = json!("all");
+        assert_eq!(code("operator", "POST", collection, &restored).await, 403, "{path}");
         assert_eq!(code("operator", "POST", collection, &object).await, 201, "{path}");
         assert_eq!(code("writer", "PATCH", &path, &json!({})).await, 200, "{path}");
         assert_eq!(code("writer", "PATCH", &path, &json!({"metadata": note})).await, 403, "{path}");
