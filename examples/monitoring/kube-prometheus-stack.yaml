@@ -13,6 +13,11 @@ kubeScheduler:
   service: {enabled: false}
   serviceMonitor: {enabled: false}
 
+# Otherwise, each built-in volume and /dev/shm of each pod would be reported as a file system of the node that cannot be read.
+prometheus-node-exporter:
+  extraArgs:
+  - --collector.filesystem.mount-points-exclude=^/(dev|proc|sys|var/lib/(kubelet|kontiki/volumes)/.+|.+/io\.containerd\..+)($|/)
+
 prometheus:
   additionalServiceMonitors:
   - name: kontiki-control-plane
