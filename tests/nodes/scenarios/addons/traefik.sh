@@ -1,20 +1,22 @@
 #!/bin/bash
 # Traefik and MetalLB replace the built-in ingress proxy and load balancer of a cluster that uses both. Ingresses and an
 # IngressRoute answer from outside through a middleware. Services keep their addresses over a restart of Kontiki, of the
-# add-ons' pods, and of the hosts with their containers. It needs one server and one agent.
+# add-ons' pods, and of the hosts with their containers. At the start and at the end, the built-in parts run beside the add-ons.
+# It needs one server and one agent.
 #
 # The folder PROJECTS has charts/traefik, charts/metallb, bin/metallb-controller and bin/metallb-speaker. Without it, Traefik
 # runs from traefik-packaged.yaml, behind the built-in load balancer. The program traefik is that of conda-forge, in CACHE.
 
 HOSTS=(server-0 agent-0)
+POOL=172.30.0.210-172.30.0.219
 
 addresses() { kubectl get "$@" -o 'jsonpath={.status.loadBalancer.ingress[*].ip}'; }
 balancers() { kubectl get services -A --field-selector spec.type=LoadBalancer -o "jsonpath={range .items[*]}{$1}{end}"; }
 
-# switch_off PART…: starts all hosts again without these parts, and with all others. The containers keep running.
-switch_off() {
+# start_again FLAG…: stops Kontiki on all hosts, and starts it with these flags. The containers keep running.
+start_again() {
     "$KONTIKI" local stop "${FOLDER##*/}" >/dev/null
-    "$KONTIKI" local start "${FOLDER##*/}" --timeout "$PATIENCE" "${@/#/--disable=}" >/dev/null
+    "$KONTIKI" local start "${FOLDER##*/}" --timeout "$PATIENCE" "$@" >/dev/null
 }
 
 install_traefik() {
@@ -48,11 +50,7 @@ install_metallb() {
         load_image "$(image_in metallb.yaml $part)" $part --entrypoint /$part
     done
     helm install "${chart[@]}" --create-namespace --wait --timeout "${PATIENCE}s" >/dev/null
-}
-
-give_metallb_a_pool() {
-    eventually apply metallb.io/v1beta1 IPAddressPool 'main, namespace: metallb-system' \
-        'spec: {addresses: [172.30.0.210-172.30.0.219]}'
+    eventually apply metallb.io/v1beta1 IPAddressPool 'main, namespace: metallb-system' "spec: {addresses: [$POOL]}"
     apply metallb.io/v1beta1 L2Advertisement 'main, namespace: metallb-system' 'spec: {}'
 }
 
@@ -103,7 +101,7 @@ shows '*NoLongerServed*the IngressClass traefik belongs to another controller*' 
 shows 'web' ask ours.example
 
 step 'Traefik replaces the ingress proxy'
-switch_off ingress
+start_again --disable ingress
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out crt -subj /CN=shop.example \
     -addext subjectAltName=DNS:shop.example 2>/dev/null
 kubectl create secret tls shop --cert crt --key key >/dev/null
@@ -120,20 +118,28 @@ shows 'traefik' field ingressclasses '.items[*].metadata.name'
 shows '*ingress default/ours is no longer served*' admin status
 change ingress/ours '{ingressClassName: traefik}'
 shows 'web' ask ours.example
-parts=(ingress) namespaces=(traefik)
+namespaces=(traefik)
 
 if [ -n "${PROJECTS:-}" ]; then
-    step 'MetalLB replaces the load balancer'
-    parts+=(servicelb) namespaces+=(metallb-system)
-    switch_off "${parts[@]}"
+    step 'MetalLB replaces the load balancer, and a Service keeps the address that it names'
+    OF_TRAEFIK=172.30.0.210 OF_DIRECT=172.30.0.215
+    change service/direct "{loadBalancerIP: $OF_DIRECT}"
+    kubectl -n kube-system create configmap load-balancer --from-literal "addresses=$POOL" >/dev/null
+    shows 'api' fetch $OF_DIRECT:8080
+    shows '+([a-z])-0' holders $OF_DIRECT
+    start_again --disable ingress --disable servicelb
+    shows '' balancers '.status.loadBalancer.ingress}{.status.conditions'
+    shows '' holders $OF_DIRECT
+    remove -n kube-system configmap load-balancer
     install_metallb
-    give_metallb_a_pool
-    shows '172.30.0.21?172.30.0.21?' balancers '.status.loadBalancer.ingress[*].ip'
-    OF_TRAEFIK=$(addresses -n traefik service/traefik) OF_DIRECT=$(addresses service/direct)
+    namespaces+=(metallb-system)
     answers
-    shows '*(7)*' fetch 172.30.0.101 172.30.0.101:8080
-    PATIENCE=10 shows '' holders "$OF_TRAEFIK"
-    shows '' balancers .status.conditions
+    shows '+([a-z])-0 +([a-z])-0' kubectl -n metallb-system get servicel2statuses -o 'jsonpath={.items[*].status.node}'
+    shows '' holders $OF_TRAEFIK
+    shows '*(7)*' fetch 172.30.0.101
+    shows 'web' kubectl exec api -- timeout 3 wget -qO- --header 'Host: shop.example' $OF_TRAEFIK
+    kubectl -n traefik patch service traefik -p 'spec: {externalTrafficPolicy: Local}' >/dev/null
+    shows '*X_FORWARDED_FOR=172.30.0.254*' ask shop.example/cgi-bin/env
 fi
 
 step 'Kontiki restarts on all hosts'
@@ -157,7 +163,24 @@ before=$(containers)
 for host in "${HOSTS[@]}"; do cluster kill --containers "$host"; done
 shows 'curl: *' ask shop.example
 "$KONTIKI" local start "${FOLDER##*/}" --timeout "$PATIENCE" >/dev/null
-for container in $before; do shows "!(*$container*)" containers; done
+for container in $before; do shows "containerd:!(*${container#*:}*)" containers; done
 eventually kubectl wait pods --all -A --for condition=Ready
 answers
 follows_changes after-hosts
+
+if [ -n "${PROJECTS:-}" ]; then
+    step 'the built-in parts run beside both add-ons'
+    start_again --disable
+    kubectl create ingress built-in --class kontiki --rule 'built-in.example/*=api:80' >/dev/null
+    shows '172.30.0.211' addresses ingress built-in
+    shows 'api' fetch --connect-to ::172.30.0.211: built-in.example
+    apply v1 Service ours 'spec: {type: LoadBalancer, loadBalancerClass: kontiki.local/load-balancer, selector: {run: web},
+        ports: [{port: 8081, targetPort: 80}]}'
+    shows 'web' fetch 172.30.0.101:8081
+    # MetalLB has no address for this Service, and removes those of the built-in load balancer.
+    apply v1 Service 'contested, annotations: {metallb.io/address-pool: missing}' \
+        'spec: {type: LoadBalancer, ports: [{port: 8082}]}'
+    shows '*AddressRemoved*--disable servicelb*' kubectl events --for service/contested
+    answers
+fi
+shows 'Cluster*healthy*' admin status
