@@ -74,6 +74,10 @@ pub fn control(client: Client, stop: CancellationToken) -> BoxFuture<'static, ()
 /// Deletes the entrances and the IngressClass, so that another controller can have their ports. The objects that were served
 /// lose their addresses. Their events are written until `stop`.
 pub async fn remove(client: Client, stop: CancellationToken) {
+    while let Err(error) = remove_class_of_k3s(&client).await {
+        tracing::debug!(%error, "failed to delete the IngressClass of k3s, retrying");
+        tokio::time::sleep(RETRY).await;
+    }
     for (resource, name) in [(NAMESPACES, INGRESS_NAMESPACE), (Kind::IngressClass.resource(), CLASS)] {
         while let Err(error) = write::delete(&client, &resource, name).await {
             tracing::debug!(%error, name, "failed to delete an object of the ingress controller, retrying");
@@ -85,6 +89,18 @@ pub async fn remove(client: Client, stop: CancellationToken) {
         tracing::warn!(%error, "failed to remove the addresses of Ingresses and Gateways, retrying");
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(WITHDRAWAL_RETRY_MAX);
+    }
+}
+
+/// The chart of Traefik refuses to install while another class has the name of its own, which the setting `k3s-classes` gives us.
+async fn remove_class_of_k3s(client: &Client) -> Result<(), kube::Error> {
+    let (resource, name) = (Kind::IngressClass.resource(), ingresses::TRAEFIK);
+    match client.get::<Object>(&resource, "", name).await {
+        Ok(class) if class.spec["controller"] == plan::CONTROLLER => {
+            write::delete(client, &resource, name).await
+        }
+        Err(error) if !runtime::failure::is_not_found(&error) => Err(error),
+        _ => Ok(()),
     }
 }
 

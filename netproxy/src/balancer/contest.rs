@@ -15,8 +15,8 @@ use crate::views::Object;
 const REMOVALS_MAX: u32 = 3;
 /// After this time a Service is tried again, because the other load balancer may have been uninstalled.
 const PAUSE: Duration = Duration::from_mins(1);
-const ADVICE: &str = "another load balancer removes the addresses of this Service; to use that one, start the servers with \
-    --disable servicelb; to use both, give it a loadBalancerClass";
+const ADVICE: &str = "another load balancer removes the addresses of this Service; to use that one, start all hosts with \
+    --disable servicelb; otherwise create the Service with the loadBalancerClass kontiki.local/load-balancer";
 
 /// For each Service whose addresses were recently removed: how often, and when last.
 #[derive(Default)]

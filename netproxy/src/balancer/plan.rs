@@ -9,7 +9,7 @@ use runtime::Key;
 
 use super::pool::Pool;
 use super::sharing;
-use crate::model::{BALANCER_CONDITION, Family};
+use crate::model::{BALANCER_CONDITION, Family, INGRESS_NAMESPACE};
 use crate::views::{Node, Object, items, port, text};
 
 /// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
@@ -23,6 +23,8 @@ const RESERVED: [u16; 8] = [22, 6443, 6444, 8472, 10_053, 10_250, 10_256, 51_820
 const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 const POOL_ADVICE: &str =
     "use another port, or set aside addresses in the ConfigMap kube-system/load-balancer";
+const INGRESS_ADVICE: &str =
+    "; to replace the built-in ingress proxy, start all hosts with --disable ingress";
 
 /// The addresses of a Service with their `ipMode`, or the reason and the message why it has none.
 pub type Outcome = Result<Vec<(IpAddr, &'static str)>, (&'static str, String)>;
@@ -163,9 +165,10 @@ impl<'a> Allocations<'a> {
                 ));
             }
             if let Some(owner) = self.ports.get(wanted) {
+                let other = if owner.namespace == INGRESS_NAMESPACE { INGRESS_ADVICE } else { "" };
                 return Err((
                     "PortUnavailable",
-                    format!("the Service {owner} has port {number} of the nodes; {POOL_ADVICE}"),
+                    format!("the Service {owner} has port {number} of the nodes; {POOL_ADVICE}{other}"),
                 ));
             }
         }

@@ -21,7 +21,7 @@ use crate::config::{Certificate, CompiledConfig, INGRESS, Listener};
 /// The annotation with the seconds that a backend may take to begin its response.
 const TIMEOUT: &str = "kontiki.local/timeout-seconds";
 /// The class of k3s, which Kontiki serves on request.
-const TRAEFIK: &str = "traefik";
+pub const TRAEFIK: &str = "traefik";
 /// Number of warnings about the references and hosts of one Ingress. Each becomes an event.
 const WARNINGS_MAX: usize = 16;
 

@@ -51,7 +51,10 @@ pub fn name_of(kind: Kind, key: &Key) -> String {
 pub fn addresses(context: &PlanContext<'_>, entrance: &str) -> Result<Vec<Value>, Option<String>> {
     let service = context.get(Kind::Service, &Key::new(INGRESS_NAMESPACE, entrance)).ok_or(None)?;
     match items(&service.status["loadBalancer"]["ingress"]) {
-        [] => Err(service.status["conditions"][0]["message"].as_str().map(str::to_owned)),
+        [] => {
+            let failed = items(&service.status["conditions"]).iter().find(|one| one["status"] == "False");
+            Err(failed.and_then(|one| one["message"].as_str()).map(str::to_owned))
+        }
         entries => Ok(entries.to_vec()),
     }
 }
