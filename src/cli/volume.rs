@@ -20,7 +20,7 @@ use json_tree::{Value, json};
 use kontiki_backup::folder::Backup;
 use kontiki_volumes::operations::objects::{CLAIMS, NODES, Objects as _, VOLUMES};
 use kontiki_volumes::operations::record::{self, Move, Record, Recover};
-use kontiki_volumes::operations::{claims_on, left_on};
+use kontiki_volumes::operations::{claims_on, leave_replicas, left_on};
 pub(super) use restored::follow_restore;
 pub(super) use session::Session;
 
@@ -163,6 +163,9 @@ impl Request {
             let host = object.as_ref().map_or(name.as_str(), hostname);
             claims = claims_on(&objects, Some(host));
             left = left_on(&objects, host);
+            if matches!(request, record::Request::Recover(_)) && self.to.is_none() {
+                left.extend(leave_replicas(&objects, host, &mut claims));
+            }
             if object.is_none() && claims.is_empty() && left.is_empty() {
                 return Err(Failure::new(Code::NotFound, format!("no such node: {name}"))
                     .fix("see `kontiki volume list -A`"));

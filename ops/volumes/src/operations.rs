@@ -40,7 +40,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 pub use plan::pods::claims_of_each;
-pub use plan::volumes::{claims_on, left_on};
+pub use plan::volumes::{claims_on, leave_replicas, left_on};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 

@@ -352,11 +352,11 @@ fn after_loss(node: &str, volumes: &[&Value], operator: &dyn Fn(&Value) -> Optio
         false if replicas.is_some() => {
             "the data is lost: delete them and their pods to start empty".to_owned()
         }
-        false => "so is the data: delete the claims and their pods to start empty".to_owned(),
+        false => "so is the data: delete the node, then the claims and their pods, to start empty".to_owned(),
     };
     let Some(replicas) = replicas else { return usual };
     let advice = format!(
-        "check that their operators have replicas on the other nodes, and delete these claims with their pods: {replicas}"
+        "check that their operators have replicas on the other nodes, delete the node, and then these claims with their pods: {replicas}"
     );
     if others.is_empty() { advice } else { format!("{advice}; for the other claims, {usual}") }
 }

@@ -412,6 +412,25 @@ fn each_volume_of_a_node_is_either_moved_or_named() {
 }
 
 #[test]
+fn a_recovery_leaves_the_claim_of_an_operator_that_has_volumes_elsewhere() {
+    for (version, host_of_b, stays) in
+        [("example.com/v1", "n", 1), ("example.com/v1", "m", 0), ("apps/v1", "n", 0)]
+    {
+        let owner =
+            json!({"apiVersion": version, "kind": "Cluster", "name": "db", "uid": "db", "controller": true});
+        let owned = json!({"metadata": {"ownerReferences": [owner]}});
+        let mut objects =
+            cluster(&json!({"persistentvolumeclaims/a": owned, "persistentvolumeclaims/b": owned}));
+        let b =
+            api_objects::provisioning::volume(&fixtures::claim("b"), &json!({}), host_of_b, Some("first"));
+        objects.insert(VOLUMES, b);
+        let mut claims = volumes::claims_on(&objects, Some("m"));
+        assert_eq!(volumes::leave_replicas(&objects, "m", &mut claims).len(), stays, "{version} {host_of_b}");
+        assert_eq!(claims.is_empty(), stays == 1);
+    }
+}
+
+#[test]
 fn a_tenant_clones_only_its_own_claims_and_one_at_a_time() {
     let step = |source: Value, storage: &str, others: &[Operation]| {
         let spec = json!({"dataSourceRef": source, "resources": {"requests": {"storage": storage}}});

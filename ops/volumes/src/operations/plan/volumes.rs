@@ -69,6 +69,44 @@ pub fn left_on(objects: &dyn Objects, host: &str) -> Vec<LeftBehind> {
         .collect()
 }
 
+/// Removes the claims of a lost host whose operator, such as CloudNativePG, has volumes on other hosts, and describes them. Its
+/// other instances have newer data than a backup, and the only nodes left for the recovered one often have such an instance.
+pub fn leave_replicas(
+    objects: &dyn Objects,
+    host: &str,
+    claims: &mut BTreeMap<String, Vec<String>>,
+) -> Vec<LeftBehind> {
+    let mut left = Vec::new();
+    for (namespace, names) in claims.iter_mut() {
+        names.retain(|name| {
+            let Some(owner) = objects.get(CLAIMS, namespace, name).as_ref().and_then(operator).cloned() else { return true };
+            let is_sibling = |claim: &Value| {
+                operator(claim).is_some_and(|other| other["uid"] == owner["uid"])
+                    && bound(objects, namespace, objects::name(claim)).is_some_and(|volume| directories::hostname(&volume) != host)
+            };
+            let is_replica = objects.list(CLAIMS, namespace, str_at(&owner, "uid")).iter().any(is_sibling);
+            left.extend(is_replica.then(|| LeftBehind {
+                text: format!(
+                    "{namespace}/{name} stays on {host}: its {} {} has volumes on other nodes, and may have newer data there; \
+                    to recover it from its backup anyway, add --to NODE",
+                    str_at(&owner, "kind"),
+                    str_at(&owner, "name")
+                ),
+                is_lasting: false,
+            }));
+            !is_replica
+        });
+    }
+    claims.retain(|_, names| !names.is_empty());
+    left
+}
+
+/// The reference to the custom resource that controls a claim. The built-in groups that own claims have no dot in their names.
+fn operator(claim: &Value) -> Option<&Value> {
+    let mut owners = list_at(claim, "metadata.ownerReferences").iter();
+    owners.find(|owner| owner["controller"] == true && str_at(owner, "apiVersion").contains('.'))
+}
+
 /// Whether a claim is deleted together with a pod.
 pub(super) fn is_ephemeral(claim: &Value) -> bool {
     list_at(claim, "metadata.ownerReferences").iter().any(|owner| owner["kind"] == "Pod")
