@@ -48,7 +48,7 @@ pub(super) async fn label_node(client: Client, name: String) {
             while let Err(error) = client.patch(&resource, ("", &name, ""), PatchKind::Merge, &patch).await
                 && !is_not_found(&error)
             {
-                tracing::warn!(%error, "failed to label the node of this server, retrying");
+                tracing::warn!(error = %runtime::failure::message(&error), "failed to label the node of this server, retrying");
                 wait(&mut pause).await;
             }
         }

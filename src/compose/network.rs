@@ -84,7 +84,7 @@ async fn let_nodes_read_pods(client: Client) {
     while let Err(error) =
         client.apply(&resource, ("", &name), "kontiki", &binding(&name, PODS_ROLE, &[NODES])).await
     {
-        tracing::warn!(%error, "cannot let nodes read pods for NetworkPolicies, retrying");
+        tracing::warn!(error = %runtime::failure::message(&error), "cannot let nodes read pods for NetworkPolicies, retrying");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

@@ -29,7 +29,7 @@ async fn create_one(client: Client, handler: &str) {
     loop {
         match client.create(&CLASSES, ("", "", ""), &class).await {
             Err(error) if !is_already_exists(&error) => {
-                tracing::warn!(%error, handler, "failed to create a RuntimeClass, retrying");
+                tracing::warn!(error = %runtime::failure::message(&error), handler, "failed to create a RuntimeClass, retrying");
             }
             _ => return,
         }

@@ -64,7 +64,7 @@ impl Data {
     pub fn later_than(&self, at: Timestamp, namespace: &str, claim: &str) -> Option<String> {
         let Self::Left { changed: Some(changed), .. } = self else { return None };
         (*changed > at).then(|| format!(
-            "has the data of its deletion, which was changed at {changed:.0}; an administrator gets earlier data with: kontiki restore --volumes -n {namespace} pvc/{claim} --at {at}"
+            "has the data of its deletion, which may have changed as late as {changed:.0}; an administrator gets earlier data with: kontiki restore --volumes -n {namespace} pvc/{claim} --at {at}"
         ))
     }
 }

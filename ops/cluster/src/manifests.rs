@@ -100,7 +100,7 @@ impl Manifests {
                 let is_race =
                     |error: &&kube::Error| failure::is_conflict(error) || failure::is_overtaken(error);
                 if let Some(error) = failed.as_ref().filter(|error| !has_failed && !is_race(error)) {
-                    tracing::warn!(%error, "failed to update the records of the manifests, retrying");
+                    tracing::warn!(error = %failure::message(error), "failed to update the records of the manifests, retrying");
                 }
                 has_failed = failed.is_some();
             }
