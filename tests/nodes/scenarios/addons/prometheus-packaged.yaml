@@ -51,13 +51,12 @@ data:
     - {<<: *node, job_name: probes, metrics_path: /metrics/probes}
     - job_name: node-exporter
       kubernetes_sd_configs: [{role: pod, selectors: [{role: pod, label: app=node-exporter}]}]
-  # One rule for each fault that the script causes.
+  # Rules for the faults that the script causes.
   rules.yaml: |
     groups:
     - name: faults
       rules:
       - {alert: Watchdog, expr: vector(1)}
-      - {alert: KubePodCrashLooping, expr: 'kubelet_terminated_containers_total{exit_code="42"} > 1'}
       - {alert: KubePersistentVolumeFillingUp, expr: kubelet_volume_stats_available_bytes < 1000000}
       - {alert: KubeNodeEviction, expr: kubelet_evictions > 0}
       - {alert: KubeAggregatedAPIDown, expr: aggregator_unavailable_apiservice == 1}

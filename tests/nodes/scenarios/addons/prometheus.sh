@@ -160,8 +160,8 @@ runs greedy
 kubectl exec greedy -- sh -c 'seq 99999 >/data/large' || true
 apply apiregistration.k8s.io/v1 APIService v1.dead.example.com 'spec: {group: dead.example.com, version: v1,
     groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: default, name: dead}}'
-# The chart's rules wait for 15 and 5 minutes before these two fire.
-shows 'KubePodCrashLooping*' only KubePodCrashLooping ask alerts
+# The chart's rules wait for 15 and 5 minutes before these two fire. Only kube-state-metrics reports a crash loop.
+[ -z "${PROJECTS:-}" ] || shows '*pod=crashes *' only KubePodCrashLooping ask alerts
 shows '*name=v1.dead.example.com*' only KubeAggregatedAPIDown ask alerts
 shows '*eviction_signal=emptydirfs.limit*' only KubeNodeEviction ask received
 shows '*persistentvolumeclaim=data?( *)' only KubePersistentVolumeFillingUp ask received
