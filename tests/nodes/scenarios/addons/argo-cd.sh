@@ -1,6 +1,6 @@
 #!/bin/bash
 # Argo CD syncs an application from a Git server with hooks and server-side diff, heals a change and prunes a removed file. It
-# stays quiet after a restore of the namespace, of the Application, and of the whole cluster, and its cache follows each of them.
+# stays quiet after a restore of the namespace, of the Application, and of the whole cluster, and still sees later changes.
 # The cluster has one server and one agent. The program is CACHE/argocd-cli/bin/argocd, and Redis and Git are those of this
 # machine. With PROJECTS, the installation is the published install.yaml in PROJECTS/manifests/argo-cd.yaml, without Dex.
 # Otherwise it is argo-cd-packaged.yaml.
@@ -196,12 +196,14 @@ content() {
         | del(select(.kind == "ServiceAccount" or .kind == "Secret").metadata.uid)'
 }
 syncs() { app '{.status.operationState.startedAt} {.status.operationState.phase} {.status.history[*].id}'; }
+compared() { refresh && app '{.status.sync.status}'; }
 controller() { argo get pod argocd-application-controller-0 -o 'jsonpath={.status.containerStatuses[0].containerID}'; }
 
 # stays_quiet SINCE: Argo CD has written nothing and run no hook, and three more comparisons start no sync.
 stays_quiet() {
     local before
-    refresh
+    # A comparison fails while the repository server starts, and Argo CD would repeat it only minutes later.
+    shows Synced compared
     is_synced
     before=$(syncs)
     for _ in 1 2 3; do refresh; done
