@@ -82,6 +82,14 @@ follows_changes() {
 # holders ADDRESS: the hosts on which the built-in load balancer has put an address. MetalLB answers ARP without that.
 holders() { for host in "${HOSTS[@]}"; do on "$host" ip -br address show dev eth0 to "$1" | sed "s/.*/$host/"; done; }
 
+step 'the class of k3s goes with the ingress proxy, because Helm would refuse to take it over'
+"$KONTIKI" config set k3s-classes=true --kubeconfig "$KUBECONFIG" >/dev/null
+shows 'kontiki traefik' field ingressclasses '.items[*].metadata.name'
+start_again --disable ingress
+shows '' field ingressclasses '.items[*].metadata.name'
+"$KONTIKI" config set k3s-classes=false --kubeconfig "$KUBECONFIG" >/dev/null
+start_again --disable
+
 step 'the built-in parts serve two Ingresses and a Service'
 shows '*default*' kubectl get serviceaccounts
 site web server-0
@@ -96,7 +104,7 @@ shows "$OF_DIRECT" addresses service/direct
 step 'Traefik is installed too early, and its Service says who has the ports'
 install_traefik
 kubectl -n traefik rollout status deployment/traefik --timeout "${PATIENCE}s" >/dev/null
-shows '*the Service kontiki-ingress/ingress has port 80*' kubectl -n traefik describe service traefik
+shows '*the Service kontiki-ingress/ingress has port 80*--disable ingress*' kubectl -n traefik describe service traefik
 shows '*NoLongerServed*the IngressClass traefik belongs to another controller*' kubectl events --for ingress/old
 shows 'web' ask ours.example
 
