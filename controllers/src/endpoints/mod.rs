@@ -66,7 +66,8 @@ fn start_slices(starter: &mut Starter<'_>, sources: &Sources, slices: &Cache<Wit
             [change.old, change.new].into_iter().flatten().filter(|slice| slices::is_managed(&slice.metadata))
         {
             if let Some(service) = slice.metadata.labels.get(SERVICE_NAME) {
-                touched.add(Key::new(slice.metadata.namespace.clone(), service.clone()));
+                let is_copy = change.old.is_none() && slice.metadata.owner_references.is_empty();
+                add(&touched, Key::new(slice.metadata.namespace.clone(), service.clone()), is_copy);
             }
         }
     });
@@ -103,7 +104,8 @@ fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cac
         let key = change.latest().metadata().key();
         let is_lost = change.new.is_none() && services.get(&key).is_some_and(|service| service.selects());
         if is_lost || subsets::is_managed(change.latest().metadata()) {
-            touched.add(key);
+            let is_copy = change.old.is_none() && services.get(&key).is_none();
+            add(&touched, key, is_copy);
         }
     });
     let client = starter.client("endpoint-controller");
@@ -119,6 +121,12 @@ fn start_endpoints(starter: &mut Starter<'_>, sources: &Sources, endpoints: &Cac
         written,
     });
     starter.work(controller, queue, WORKERS, sources.synced_and(endpoints.synced()));
+}
+
+/// Velero restores copies of our objects, and patches each right after it has created it. If the copy were deleted at once, every
+/// restore would warn of each Service. Upstream waits a second for slices, and leaves such Endpoints until it restarts.
+fn add(queue: &Queue, key: Key, is_copy: bool) {
+    if is_copy { queue.add_after(key, LAG_PAUSE) } else { queue.add(key) }
 }
 
 fn start_mirror(
