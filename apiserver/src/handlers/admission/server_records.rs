@@ -39,12 +39,15 @@ pub(super) fn validate(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -
     }
     let resource = &review.kind.resource;
     let is_it = |object: &&Tree| is_record((&resource.group, &resource.plural), object);
-    let Some(record) = [object].into_iter().chain(old).find(is_it) else { return Ok(()) };
-    let name = tree::str_at(record, "metadata.name");
     let is_restored = |record: &Tree| !record["metadata"]["labels"][RESTORED_LABEL].is_null();
-    if is_restored(object) && !old.is_some_and(is_restored) {
+    // The token for the worker nodes of the other cluster never expires.
+    let is_token = review.is_core("secrets") && object["type"] == "bootstrap.kubernetes.io/token";
+    if is_restored(object) && !old.is_some_and(is_restored) && (is_token || is_it(&object)) {
+        let name = tree::str_at(object, "metadata.name");
         return Err(ApiError::forbidden(&review.kind.group_resource, name, FOREIGN.to_owned()));
     }
+    let Some(record) = [object].into_iter().chain(old).find(is_it) else { return Ok(()) };
+    let name = tree::str_at(record, "metadata.name");
     // The garbage collector deletes the Lease of an invitation after its Secret. Without the Lease, the token ends.
     let is_collected = object.is_null() && !tree::list_at(record, "metadata.ownerReferences").is_empty();
     if (is_collected && resource.plural == "leases" && name.starts_with(INVITATION))

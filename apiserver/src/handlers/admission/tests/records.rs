@@ -66,6 +66,13 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
         assert_eq!(code("writer", "PATCH", &path, &json!({"metadata": note})).await, 403, "{path}");
         assert_eq!(code("writer", "DELETE", &path, &Tree::Null).await, 403, "{path}");
     }
+    let metadata = json!({"name": "bootstrap-token-abcdef", "labels": {"velero.io/restore-name": "all"}});
+    for (kind, expected) in [("bootstrap.kubernetes.io/token", 403), ("Opaque", 201)] {
+        assert_eq!(
+            code("operator", "POST", SECRETS, &json!({"metadata": metadata, "type": kind})).await,
+            expected
+        );
+    }
     let (record, own) = (format!("{MAPS}/labelled"), format!("{MAPS}/manifest-of-an-app"));
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "1"});
     for (method, path, body, expected) in [
