@@ -146,6 +146,8 @@ STAGES = (
             Part('page', 'the web page with 5,000 pods'),
             Part('projects', 'published operators and manifests from the folder PROJECTS',
                  patterns('tests::upstream projects::')),
+            Part('add-ons', 'Prometheus, Argo CD and Traefik in pods; with PROJECTS their charts, and further add-ons',
+                 patterns('tests::nodes scenarios::addons::')),
         ),
         files=('apiserver/ui/',),
     ),
@@ -159,6 +161,7 @@ STAGES = (
         long=(
             Part('long-vm', "the long story, and upstream's tests of sig-network from the folder UPSTREAM"),
             Part('vm-disks', 'late and absent disks, a snapshot and a power cut, on Debian 12 and on 13 with SELinux'),
+            Part('nfs', 'a shared volume whose server goes away; with PROJECTS also through csi-driver-nfs'),
             Part('arm64', 'the program for arm64 under an emulator'),
         ),
         files=('tests/vm/', 'packaging/', 'netproxy/src/kernel', 'netproxy/tests/packets/', 'nodeagent/tests/rig/'),

@@ -1,6 +1,7 @@
 //! Storage, devices, evictions, scheduling, the network and operations on local clusters. Each test is a shell script in this folder with the commands
 //! of a user; `prelude.sh` describes what it can call.
 
+mod addons;
 mod troubles;
 
 use std::path::Path;
@@ -18,12 +19,17 @@ fn play(name: &str, agents: u8) -> Result<()> {
     play_in("ipv4", name, (1, agents))
 }
 
-fn play_projects(name: &str, agents: u8) -> Result<()> {
-    if std::env::var_os("PROJECTS").is_none() {
+/// Whether the folder of published projects is given. Otherwise the test is reported as skipped.
+fn has_projects() -> bool {
+    let is_set = std::env::var_os("PROJECTS").is_some();
+    if !is_set {
         skipped::report!("PROJECTS is not set");
-        return Ok(());
     }
-    play(name, agents)
+    is_set
+}
+
+fn play_projects(name: &str, agents: u8) -> Result<()> {
+    if has_projects() { play(name, agents) } else { Ok(()) }
 }
 
 fn play_in(family: &str, name: &str, hosts: (u8, u8)) -> Result<()> {
@@ -47,11 +53,15 @@ fn play_with(
     }
     let (here, work) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("nodes/scenarios"), tempfile::tempdir()?);
     let environment = vec![(variable, value.to_owned()), ("PATH", path.clone())];
-    let local = Local::create_hosts_with(name, hosts, environment)?;
+    let (purpose, functions) = match name.strip_prefix("addons/") {
+        Some(purpose) => (purpose, r#". "$HERE/prelude.sh"; . "$HERE/addons/common.sh""#),
+        None => (name, r#". "$HERE/prelude.sh""#),
+    };
+    let local = Local::create_hosts_with(purpose, hosts, environment)?;
     // A file, because processes that the script leaves behind would keep a pipe open.
     let log = tempfile::NamedTempFile::new()?;
     let status = Command::new("bash")
-        .args(["-c", r#". "$HERE/prelude.sh"; . "$HERE/$0.sh""#, name])
+        .args(["-c", &format!(r#"{functions}; . "$HERE/$0.sh""#), name])
         .env("PATH", format!("{}:{path}", kubectl("1.36", work.path())?.display()))
         .envs([
             ("HERE", here),
@@ -191,11 +201,7 @@ fn the_published_helm_controller_of_k3s_runs_from_the_folder_of_manifests() -> R
 
 #[test]
 fn the_published_flannel_connects_pods() -> Result<()> {
-    if std::env::var_os("PROJECTS").is_none() {
-        skipped::report!("PROJECTS is not set");
-        return Ok(());
-    }
-    play_without_network("flannel")
+    if has_projects() { play_without_network("flannel") } else { Ok(()) }
 }
 
 #[test]

@@ -12,13 +12,13 @@ helm() { HELM_CACHE_HOME=$FOLDER/helm HELM_CONFIG_HOME=$FOLDER/helm "$CACHE/clie
 # step TEXT: says how far a script has come, and when.
 step() { echo "-- $SECONDS s: $*"; }
 
-# with_shell FOLDER: begins the files of an image with busybox, /tmp, and the users root and nobody.
+# with_shell FOLDER: begins the files of an image with busybox, /tmp, and the users root and guest.
 with_shell() {
     install -D /bin/busybox "$1/bin/busybox"
     /bin/busybox --install -s "$1/bin"
     find "$1/bin" -type l -exec ln -sfn busybox {} \;
     install -d -m 1777 "$1/tmp"
-    printf 'root:x:0:0::/root:/bin/sh\nnobody:x:65534:65534::/tmp:/bin/sh\n' | install -D -m 644 /dev/stdin "$1/etc/passwd"
+    printf 'root:x:0:0::/root:/bin/sh\nguest:x:65534:65534::/tmp:/bin/sh\n' | install -D -m 644 /dev/stdin "$1/etc/passwd"
     printf 'root:x:0:\nnogroup:x:65534:\n' >"$1/etc/group"
 }
 

@@ -23,8 +23,8 @@ kind: ConfigMap
 metadata: {name: settings}
 data:
   alertmanager.yaml: |
-    route: {receiver: nobody}
-    receivers: [{name: nobody}]
+    route: {receiver: silent}
+    receivers: [{name: silent}]
   prometheus.yaml: |
     global: {scrape_interval: 15s, evaluation_interval: 15s}
     rule_files: [/settings/rules.yaml, /kontiki/kontiki-alerts.yaml]
