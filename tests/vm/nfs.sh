@@ -214,7 +214,7 @@ server_returns() {
     PATIENCE=0 shows 'false false false false' readiness late late-inline part-one part-two
     PATIENCE=0 shows 'true true true true' readiness root inline-one old host-path
     # The driver cannot unmount without the server.
-    ! has_driver || PATIENCE=0 shows '*Terminating*' kubectl get pod user
+    ! has_driver || PATIENCE=0 shows '20*Z' field pod/user .metadata.deletionTimestamp
     count=$(wc -l <$EXPORT/shared/count)
     on outside nft delete table ip gone
     PATIENCE=400
