@@ -8,7 +8,6 @@ use std::time::Duration;
 use api_objects::tree::list_at;
 use json_tree::{Value, json};
 use runtime::{Key, Regarding, Severity, failure, panics};
-use tokio::sync::OwnedSemaphorePermit;
 use values::time;
 
 use super::cycle::{Assignment, Decision};
@@ -64,17 +63,14 @@ impl Scheduler {
                 Decision::Unschedulable { message, preemption, misplaced, .. } => {
                     ended(Attempt::Unschedulable);
                     let acts = misplaced.is_some() || matches!(preemption, Preemption::Evict(_));
-                    let _permit = if attempt.attempts == 1 && !acts && pod.group().is_none() {
-                        drop(permit);
-                        let Some(permit) = scheduler.confirm_failure(&pod).await else { return };
-                        permit
-                    } else {
-                        permit
-                    };
                     if let Some(claim) = misplaced {
                         scheduler.give_up(&pod, &claim.tree, Deallocate::Any).await;
                     }
-                    scheduler.warn(&pod, &message);
+                    if attempt.attempts == 1 && !acts && pod.group().is_none() {
+                        scheduler.warn_unless_helped(Arc::clone(&pod), message.clone());
+                    } else {
+                        scheduler.warn(&pod, &message);
+                    }
                     let reported = contained(&pod, scheduler.report(&pod, &message, &preemption)).await;
                     if matches!(preemption, Preemption::Evict(_)) {
                         scheduler.lock().evicting.remove(&pod.metadata.uid);
@@ -107,12 +103,16 @@ impl Scheduler {
         });
     }
 
-    /// Waits for [`WATCH_LAG`] after the first attempt of a pod, and returns the right to report it, unless a change has helped
-    /// the pod meanwhile. The second attempt is always reported.
-    async fn confirm_failure(&self, pod: &Pod) -> Option<OwnedSemaphorePermit> {
-        tokio::time::sleep(WATCH_LAG).await;
-        let permit = Arc::clone(&self.bindings).acquire_owned().await.expect("never closed");
-        self.lock().pending.waits_since_first_attempt(&pod.metadata.uid).then_some(permit)
+    /// Warns of the first attempt of a pod after [`WATCH_LAG`], unless a change has helped the pod meanwhile. The second attempt
+    /// is always reported. The condition needs no such care, because the binding replaces it.
+    fn warn_unless_helped(self: &Arc<Self>, pod: Arc<Pod>, message: String) {
+        let scheduler = Arc::clone(self);
+        tokio::spawn(self.cancel.clone().run_until_cancelled_owned(async move {
+            tokio::time::sleep(WATCH_LAG).await;
+            if scheduler.lock().pending.waits_since_first_attempt(&pod.metadata.uid) {
+                scheduler.warn(&pod, &message);
+            }
+        }));
     }
 
     /// Tells the owner of a pod that the scheduler leaves it out.

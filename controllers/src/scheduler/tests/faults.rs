@@ -145,7 +145,7 @@ fn with_costly_gang(path: &str) -> Value {
 /// A DaemonSet creates its pod as soon as a taint is removed, and the scheduler may hear of the pod first.
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_is_ahead_of_the_watch_of_nodes_gets_no_warning() {
-    assert_eq!(writes_if_taint_goes_after(Duration::from_millis(100)).await, (0, 0, 1));
+    assert_eq!(writes_if_taint_goes_after(Duration::from_millis(100)).await, (0, 1, 1));
     assert_eq!(writes_if_taint_goes_after(Duration::from_secs(5)).await, (1, 1, 1));
 }
 
