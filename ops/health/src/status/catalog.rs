@@ -172,6 +172,7 @@ catalog! {
         VolumeBackupMissing: Warning,
         VolumeBackupOnSameHost: Info,
         VolumeBackupOff: Info,
+        VolumeSkippedByVelero: Info,
         VolumeOversized: Info,
         VolumeFull: Warning,
         VolumeNearlyFull: Info,

@@ -3,6 +3,7 @@
 # manifests, with the values in examples/addons. Only its images are made here, because the tests reach no registry.
 
 # Operators pull, elect and wait by their own timers, and all hosts share one machine.
+# shellcheck disable=SC2034
 PATIENCE=300
 # shellcheck disable=SC2034
 VALUES=$REPOSITORY/examples/addons

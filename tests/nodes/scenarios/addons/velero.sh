@@ -128,6 +128,7 @@ velero backup create old --include-namespaces shop --selector app=old >/dev/null
 completes backup.velero.io/old
 PATIENCE=0 shows '*old-0 is a hostPath volume*' complaints backups/old/old
 PATIENCE=0 shows '' saved old
+shows '*VolumeSkippedByVelero*shop/old-old-0*' admin status
 admin volume move -n shop old-old-0 --to server-0 >/dev/null
 ready statefulset/old
 

@@ -23,6 +23,8 @@ use crate::status::catalog::Name;
 use crate::status::finding::Finding;
 
 const VOLUMES: Resource = Resource::cluster("", "v1", "persistentvolumes", "PersistentVolume");
+const VELERO: Resource =
+    Resource::namespaced("velero.io", "v1", "backupstoragelocations", "BackupStorageLocation");
 
 /// What a backup may be late in addition to one interval, because it waits for its turn and takes time.
 const DELAY_MAX: SignedDuration = SignedDuration::from_mins(15);
@@ -41,6 +43,8 @@ struct Volumes<'a> {
     /// The value of [`SETTING`], if the cluster has one.
     interval: Option<String>,
     operations: Vec<Summary>,
+    /// Whether Velero has a place for backups. It is looked up only if that matters.
+    has_velero: bool,
 }
 
 /// The nodes by their host name label.
@@ -65,6 +69,10 @@ impl<'a> Volumes<'a> {
         let settings =
             sources.get::<Object>(&CONFIG_MAPS, &Key::new("kube-system", apiserver::SETTINGS_NAME)).await?;
         all.interval = settings.and_then(|mut settings| settings.data.remove(SETTING.0));
+        if all.bound.iter().any(is_host_path) {
+            let locations = sources.list(&VELERO, "", "", |_: Value| Some(())).await;
+            all.has_velero = locations.is_ok_and(|locations| !locations.is_empty());
+        }
         if all.bound.iter().any(|volume| annotation(volume, LOCK).is_some()) {
             let client = runtime::Client::new(sources.client.clone());
             let records =
@@ -98,6 +106,7 @@ impl<'a> Volumes<'a> {
         }
         found.extend(self.of_sizes(&own));
         found.extend(self.stray_copies());
+        found.extend(self.skipped_by_velero());
         found.extend(self.nodes.iter().filter_map(missing_disk));
         found.extend(own.iter().filter_map(|volume| self.stuck(volume, now)));
         found
@@ -255,6 +264,16 @@ impl<'a> Volumes<'a> {
         list_at(claim, "metadata.ownerReferences").iter().find(is_custom)
     }
 
+    fn skipped_by_velero(&self) -> Option<Finding> {
+        let skipped = self.bound.iter().filter(|volume| self.has_velero && is_host_path(volume));
+        listing(
+            Name::VolumeSkippedByVelero,
+            "backups of Velero lack the files of these claims, because their volumes have the type hostPath",
+            skipped.map(|volume| item(volume, None)),
+            "kontiki config set sized-volumes=true, and for each: kontiki volume move -n NAMESPACE CLAIM --to NODE",
+        )
+    }
+
     fn stray_copies(&self) -> Option<Finding> {
         let copies = self.nodes.iter().flat_map(|node| {
             let name = &node.metadata.name;
@@ -299,6 +318,10 @@ impl<'a> Volumes<'a> {
             format!("wait, or run: kontiki volume cancel {}", word(id)),
         ))
     }
+}
+
+fn is_host_path(volume: &Value) -> bool {
+    directories::is_own(volume) && at(volume, "spec.hostPath").is_some()
 }
 
 fn missing_disk(node: &Object) -> Option<Finding> {

@@ -28,6 +28,7 @@ fn cluster(node: Option<(&str, Value)>) -> Volumes<'static> {
         claims: [("u".to_owned(), claim)].into(),
         interval: Some("1h".to_owned()),
         operations: Vec::new(),
+        has_velero: false,
     }
 }
 
@@ -98,11 +99,21 @@ fn a_replica_of_a_database_is_not_recovered_from_its_backup() {
         all.claims.insert("u".to_owned(), claim.clone());
         (claim["metadata"]["name"], claim["metadata"]["uid"]) = ("replica".into(), "r".into());
         let mut lost = provisioning::volume(&claim, &json!({}), "gone", Some(copies::FIRST));
-        lost["metadata"] = all.bound[0]["metadata"].clone();
+        lost["metadata"]["annotations"][STATUS] = all.bound[0]["metadata"]["annotations"][STATUS].clone();
         all.bound.push(lost);
         all.claims.insert("r".to_owned(), claim);
         check(&all, false, &["node gone is not in the cluster", expected]);
     }
+}
+
+#[test]
+fn a_volume_that_velero_skips_is_named() {
+    let mut all = Volumes { has_velero: true, ..ready() };
+    check(&all, false, &[]);
+    all.bound[0] = provisioning::volume(&all.claims["u"], &json!({}), "h", None);
+    check(&all, false, &["backups of Velero lack the files", "shop/data", "volume move"]);
+    all.has_velero = false;
+    check(&all, false, &[]);
 }
 
 #[test]
