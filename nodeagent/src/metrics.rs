@@ -26,6 +26,7 @@ use crate::pod_table::Pods;
 use crate::usage;
 use crate::usage::disk::Sizes;
 use crate::usage::measure::Source;
+use crate::usage::mounted::Mounted;
 use crate::usage::rates::Rates;
 
 /// Time between two readings of the CPU times. Each reads one small file per pod and container.
@@ -101,6 +102,7 @@ struct Inner {
     rates: Rates,
     /// Sizes of volumes and logs.
     sizes: Sizes,
+    mounted: Mounted,
     images_dir: Mutex<Option<std::path::PathBuf>>,
     began: Timestamp,
 }
@@ -149,6 +151,7 @@ impl Default for Metrics {
             evictions: Evictions::default(),
             rates: Rates::default(),
             sizes: Sizes::default(),
+            mounted: Mounted::default(),
             images_dir: Mutex::default(),
             began: Timestamp::now(),
         }))
@@ -306,6 +309,11 @@ impl Metrics {
     pub(crate) fn probe(&self, pod: &Pod, container: &str, kind: Kind) -> Arc<Results> {
         let exists = |uid: &str| self.0.node.get().is_some_and(|node| node.pods.contains(uid));
         self.0.probes.of(pod, container, kind, exists)
+    }
+
+    /// The figures of the volumes whose files the agent does not count.
+    pub(crate) fn mounted(&self) -> &Mounted {
+        &self.0.mounted
     }
 
     /// Sizes of volumes and logs that were counted recently.

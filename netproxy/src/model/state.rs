@@ -49,7 +49,7 @@ pub struct State {
 pub struct Exposure {
     /// The addresses that one of the nodes announces.
     pub announced: Vec<IpAddr>,
-    /// Whether the nodes accept packets for an address of a load balancer, whoever announces it.
+    /// Whether the nodes accept packets for an address of a load balancer, also of another one.
     pub has_address: bool,
     /// With `externalTrafficPolicy: Local`, the nodes with ready backends and the number of these.
     pub nodes: Option<BTreeMap<String, usize>>,

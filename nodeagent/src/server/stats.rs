@@ -83,7 +83,9 @@ fn claims(shared: &Shared, pods: &[Arc<Pod>]) -> BTreeMap<String, FileSystem> {
             |volume: &&Volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
         for volume in spec::needed_volumes(pod).filter(is_claim) {
             let Some(path) = volumes::path(&pod_dir, volume) else { continue };
-            let figures = summary::known_figures(shared.options.metrics.sizes(), &pod_dir, volume, &path);
+            let metrics = &shared.options.metrics;
+            let figures =
+                summary::known_figures((metrics.sizes(), metrics.mounted()), &pod_dir, volume, &path);
             let claim = label("persistentvolumeclaim", &volumes::claim_name(pod, volume));
             claims.extend(
                 figures.map(|figures| {

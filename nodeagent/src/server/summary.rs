@@ -19,6 +19,7 @@ use crate::usage::cgroup::{Memory, Pressure};
 use crate::usage::disk::{FileSystem, Size, Sizes, VolumeUse, file_system};
 use crate::usage::machine;
 use crate::usage::measure::{CgroupUsage, PodUsage, Snapshot, Source};
+use crate::usage::mounted::Mounted;
 use crate::usage::network::{self, Traffic};
 use crate::volumes;
 
@@ -227,7 +228,8 @@ impl<'a> Disks<'a> {
         let is_own = |volume: &&Volume| volume.host_path.is_none() && volume.image.is_none();
         for volume in spec::spec(usage.pod).volumes.iter().flatten().filter(is_own) {
             let Some(path) = volumes::path(&pod_dir, volume) else { continue };
-            let reported = known_figures(self.details.sizes, &pod_dir, volume, &path);
+            let reported =
+                known_figures((self.details.sizes, self.options.metrics.mounted()), &pod_dir, volume, &path);
             let is_counted = reported.is_none() && !volumes::is_external(&pod_dir, volume);
             let size = is_counted.then(|| self.details.sizes.of(&path, Instant::now())).flatten();
             let mut stats =
@@ -260,11 +262,16 @@ impl<'a> Disks<'a> {
 
 /// The figures of a volume that need no walk through its files: those of its driver, of its file system, of its image, or
 /// of the last measurement of a built-in directory, whose capacity is the size of its claim.
-pub fn known_figures(sizes: &Sizes, pod_dir: &Path, volume: &Volume, path: &Path) -> Option<FileSystem> {
+pub fn known_figures(
+    (sizes, mounted): (&Sizes, &Mounted),
+    pod_dir: &Path,
+    volume: &Volume,
+    path: &Path,
+) -> Option<FileSystem> {
     let Some(place) = volumes::place(pod_dir, &volume.name) else {
         let now = Instant::now();
-        let mounted = || volumes::is_external(pod_dir, volume).then(|| sizes.mounted.of(path, now)).flatten();
-        return sizes.reported(path, now).or_else(mounted);
+        let asked = || volumes::is_external(pod_dir, volume).then(|| mounted.of(path, now)).flatten();
+        return sizes.reported(path, now).or_else(asked);
     };
     if volumes::copies::has_image(&place) {
         return file_system(&Path::new(ROOT).join(place.files()));

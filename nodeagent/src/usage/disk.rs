@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use api_objects::copies::VolumeCopy;
 
-use super::mounted::Mounted;
 use crate::tree::{self, Visitor, WalkEntry};
 
 /// How long the size of a directory is reused; upstream's period.
@@ -68,8 +67,6 @@ pub struct Sizes {
     /// What storage drivers have said about their volumes.
     reported: Mutex<BTreeMap<PathBuf, (Instant, FileSystem)>>,
     volumes: Mutex<Option<Arc<BTreeMap<VolumeCopy, VolumeUse>>>>,
-    /// The figures of the volumes whose files the agent does not count.
-    pub mounted: Mounted,
 }
 
 impl Sizes {

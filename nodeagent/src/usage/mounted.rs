@@ -1,7 +1,7 @@
 //! The figures of volumes that may be on a file server. `statfs` waits for ever while that server does not answer, so each volume
 //! is asked on a thread of its own, and never twice at the same time.
 //!
-//! Upstream: `pkg/kubelet/server/stats` (`volumeStatCalculator`), `pkg/volume` (`metricsStatFS`).
+//! Upstream: `pkg/kubelet/server/stats`, `pkg/volume`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -59,7 +59,11 @@ pub(super) async fn mount(source: &Value, mut options: Vec<&str>, path: &Path) -
     let error = match tokio::time::timeout(MOUNT_MAX, command.output()).await {
         Ok(Ok(output)) if output.status.success() => return Ok(()),
         Ok(Ok(output)) => {
-            NfsError::Mount { remote, stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned() }
+            let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+            NfsError::Mount {
+                remote,
+                stderr: if stderr.is_empty() { output.status.to_string() } else { stderr },
+            }
         }
         Ok(Err(error)) => NfsError::Spawn { remote, error },
         Err(_) => NfsError::Timeout { remote },
