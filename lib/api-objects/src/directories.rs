@@ -13,7 +13,7 @@ use std::time::Duration;
 use jiff::{Span, SpanRelativeTo};
 use json_tree::Value;
 
-use crate::tree::{set, str_at};
+use crate::tree::{list_at, set, str_at};
 
 /// Name of the provisioner in storage classes.
 pub const PROVISIONER: &str = "kontiki.local/directory";
@@ -96,6 +96,14 @@ pub fn hostname(volume: &Value) -> &str {
 /// The uid of the volume's claim. It is empty while the volume is free or only reserved.
 pub fn claim_uid(volume: &Value) -> &str {
     str_at(volume, "spec.claimRef.uid")
+}
+
+/// The reference to the controller of a claim, if that is known to keep the same data on each of its nodes. The claims of other
+/// operators may be shards, or different parts of one application.
+pub fn replicating_owner(claim: &Value) -> Option<&Value> {
+    list_at(claim, "metadata.ownerReferences").iter().find(|owner| {
+        owner["controller"] == true && str_at(owner, "apiVersion").starts_with("postgresql.cnpg.io/")
+    })
 }
 
 /// Whether deleting the present claim deletes the data.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_objects::copies::{self, FULL, LOCK, MISSING_DISK, OVERSIZED, STRAY, VolumeCopy};
 use api_objects::directories::{self, HOSTNAME, USED, annotation};
 use api_objects::node_affinity::{NodeIdentity, NodeSelector};
-use api_objects::tree::{at, list_at, str_at};
+use api_objects::tree::{at, str_at};
 use api_objects::volume_backups::{self, INTERVAL, SETTING, Status};
 use api_objects::volume_operations::{LABEL, Summary};
 use jiff::{SignedDuration, Timestamp};
@@ -255,13 +255,9 @@ impl<'a> Volumes<'a> {
         .collect()
     }
 
-    /// The reference to the custom resource that controls the claim of a volume, such as a Cluster of CloudNativePG.
+    /// The owner of a volume's claim, if it replicates the data.
     fn operator(&self, volume: &Value) -> Option<&Value> {
-        let claim = self.claims.get(str_at(volume, "spec.claimRef.uid"))?;
-        // The built-in groups whose objects own claims have no dot in their names.
-        let is_custom =
-            |owner: &&Value| owner["controller"] == true && str_at(owner, "apiVersion").contains('.');
-        list_at(claim, "metadata.ownerReferences").iter().find(is_custom)
+        directories::replicating_owner(self.claims.get(str_at(volume, "spec.claimRef.uid"))?)
     }
 
     fn skipped_by_velero(&self) -> Option<Finding> {

@@ -412,10 +412,13 @@ fn each_volume_of_a_node_is_either_moved_or_named() {
 }
 
 #[test]
-fn a_recovery_leaves_the_claim_of_an_operator_that_has_volumes_elsewhere() {
-    for (version, host_of_b, stays) in
-        [("example.com/v1", "n", 1), ("example.com/v1", "m", 0), ("apps/v1", "n", 0)]
-    {
+fn a_recovery_leaves_only_a_claim_that_is_known_to_have_a_replica() {
+    for (version, host_of_b, stays) in [
+        ("postgresql.cnpg.io/v1", "n", 1),
+        ("postgresql.cnpg.io/v1", "m", 0),
+        ("example.com/v1", "n", 0),
+        ("apps/v1", "n", 0),
+    ] {
         let owner =
             json!({"apiVersion": version, "kind": "Cluster", "name": "db", "uid": "db", "controller": true});
         let owned = json!({"metadata": {"ownerReferences": [owner]}});

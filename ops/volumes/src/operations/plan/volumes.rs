@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api_objects::copies::VolumeCopy;
-use api_objects::directories::{self, PROVISIONER};
+use api_objects::directories::{self, PROVISIONER, replicating_owner};
 use api_objects::tree::{list_at, str_at};
 use json_tree::Value;
 
@@ -69,7 +69,7 @@ pub fn left_on(objects: &dyn Objects, host: &str) -> Vec<LeftBehind> {
         .collect()
 }
 
-/// Removes the claims of a lost host whose operator, such as CloudNativePG, has volumes on other hosts, and describes them. Its
+/// Removes the claims of a lost host whose [`replicating_owner`] has volumes on other hosts, and describes them. Its
 /// other instances have newer data than a backup, and the only nodes left for the recovered one often have such an instance.
 pub fn leave_replicas(
     objects: &dyn Objects,
@@ -79,9 +79,9 @@ pub fn leave_replicas(
     let mut left = Vec::new();
     for (namespace, names) in claims.iter_mut() {
         names.retain(|name| {
-            let Some(owner) = objects.get(CLAIMS, namespace, name).as_ref().and_then(operator).cloned() else { return true };
+            let Some(owner) = objects.get(CLAIMS, namespace, name).as_ref().and_then(replicating_owner).cloned() else { return true };
             let is_sibling = |claim: &Value| {
-                operator(claim).is_some_and(|other| other["uid"] == owner["uid"])
+                replicating_owner(claim).is_some_and(|other| other["uid"] == owner["uid"])
                     && bound(objects, namespace, objects::name(claim)).is_some_and(|volume| directories::hostname(&volume) != host)
             };
             let is_replica = objects.list(CLAIMS, namespace, str_at(&owner, "uid")).iter().any(is_sibling);
@@ -99,12 +99,6 @@ pub fn leave_replicas(
     }
     claims.retain(|_, names| !names.is_empty());
     left
-}
-
-/// The reference to the custom resource that controls a claim. The built-in groups that own claims have no dot in their names.
-fn operator(claim: &Value) -> Option<&Value> {
-    let mut owners = list_at(claim, "metadata.ownerReferences").iter();
-    owners.find(|owner| owner["controller"] == true && str_at(owner, "apiVersion").contains('.'))
 }
 
 /// Whether a claim is deleted together with a pod.

@@ -89,7 +89,7 @@ fn the_claims_of_a_lost_node_are_named_with_their_backups() {
 #[test]
 fn a_replica_of_a_database_is_not_recovered_from_its_backup() {
     for (version, expected) in
-        [("postgresql.cnpg.io/v1", "pods: shop/replica (Cluster db)"), ("apps/v1", "volume recover")]
+        [("postgresql.cnpg.io/v1", "pods: shop/replica (Cluster db)"), ("example.com/v1", "volume recover")]
     {
         let mut all = backed_up(ready(), 12, false, None);
         let owners =
