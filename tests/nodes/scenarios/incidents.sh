@@ -69,4 +69,10 @@ messages
 if has chromedriver; then python3 -B "$HERE/programs/bad_day.py"; fi
 cluster restart agent-0
 shows '*resolved WorkloadDown: deployment shop/web*' messages
+
+# A node that lacks disk space evicts the pod, and only the volume ties its replacement to that node.
+kubectl -n lab patch deployment/web --type merge -p 'spec: {template: {spec: {nodeSelector: null}}}' >/dev/null
+kubectl -n lab rollout status deployment/web >/dev/null
+configure 'evictionHard: {nodefs.available: 1Ei}'
+told lab 'NodePressure'
 ! grep -qx refused server-0.calls || exit 1

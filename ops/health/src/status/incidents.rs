@@ -7,13 +7,14 @@ use super::catalog::Name;
 use super::finding::{Cause, Finding};
 
 /// What can explain other findings. Each can itself be explained only by those before it.
-const CAUSES: [Name; 8] = [
+const CAUSES: [Name; 9] = [
     Name::NodeRuntimeDown,
     Name::NodeNotReady,
     Name::NodeSilent,
     Name::ServerUnreachable,
     Name::VolumeLost,
     Name::VolumeDiskMissing,
+    Name::NodePressure,
     Name::VolumeFull,
     Name::WorkloadDown,
 ];
@@ -70,9 +71,9 @@ fn roots(findings: &[Finding]) -> Vec<(usize, String)> {
         let is_silent = finding.is(Name::NodeNotReady) || finding.is(Name::NodeSilent);
         let server =
             finding.subject.strip_prefix("node/").filter(|_| is_silent).map(|host| format!("server/{host}"));
-        for subject in
-            finding.subjects().map(str::to_owned).chain(finding.explains.iter().cloned()).chain(server)
-        {
+        // A node under pressure explains only the pods that it refuses.
+        let subjects = finding.subjects().filter(|_| !finding.is(Name::NodePressure));
+        for subject in subjects.map(str::to_owned).chain(finding.explains.iter().cloned()).chain(server) {
             let known = explained.entry(subject).or_insert((own, index));
             *known = (own, index).min(*known);
         }

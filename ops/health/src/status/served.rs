@@ -15,6 +15,7 @@ mod ingresses;
 mod nodes;
 mod outcome;
 mod pods;
+mod pressure;
 mod reach;
 mod services;
 mod sources;

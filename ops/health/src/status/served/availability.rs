@@ -16,6 +16,7 @@ use runtime::{Metadata, Resource};
 
 use super::outcome::{About, Outcome, age};
 use super::pods::{self, Unready};
+use super::pressure;
 use super::sources::{Gap, Sources, condition, has_lasted, is_ready, time};
 use crate::status::catalog::Name;
 use crate::status::finding::{Finding, in_turns};
@@ -174,8 +175,12 @@ impl Candidate {
         };
         let services = sources.services().await?.values().filter(selects);
         let services = services.map(|service| About::new("service", &service.metadata).subject());
+        let room = match first.and_then(|pod| pod.placement.as_ref()) {
+            Some(placement) => pressure::need(sources, placement).await?,
+            None => None,
+        };
         Ok(Finding {
-            needs: pods.iter().flat_map(|pod| pod.needs.iter().cloned()).collect(),
+            needs: pods.iter().flat_map(|pod| pod.needs.iter().cloned()).chain(room).collect(),
             explains: pods
                 .iter()
                 .map(|pod| About::new("pod", &pod.metadata).subject())

@@ -10,6 +10,7 @@ use crate::status::catalog::Name;
 
 pub(super) const CLAIMS: Resource =
     Resource::namespaced("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim");
+pub(super) const VOLUMES: Resource = Resource::cluster("", "v1", "persistentvolumes", "PersistentVolume");
 const CLASSES: Resource = Resource::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";

@@ -6,6 +6,7 @@ use netproxy::troubles::Trouble;
 use netproxy::views::{Object, text};
 
 use super::outcome::{About, GRACE, Outcome, UnhealthyObject, incomplete, listing, named, quoted, word};
+use super::pressure;
 use super::sources::{Gap, Renewal, Sources, condition, has_lasted, is_ready, is_simulated, said};
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
@@ -53,7 +54,7 @@ fn judge(nodes: &[Object], now: Timestamp) -> Outcome {
                 .findings
                 .extend((!is_starting).then(|| about.finding(Name::NodeNotReady, state, about.describe())));
         }
-        outcome.findings.extend(of_pressure(node));
+        outcome.findings.extend(pressure::finding(node));
         match report_of(node) {
             Some(Ok(report)) => outcome.findings.extend(of_report(about, &report, now)),
             Some(Err(_)) => {
@@ -103,15 +104,6 @@ fn of_lease(node: &Object, Renewal { claimed, stored }: Renewal, now: Timestamp)
             format!("on its host, {}", clock::SYNCHRONIZE),
         )
     })
-}
-
-fn of_pressure(node: &Object) -> Option<Finding> {
-    let kinds =
-        [("MemoryPressure", "memory"), ("DiskPressure", "disk space"), ("PIDPressure", "process ids")];
-    let short = kinds.iter().filter(|(kind, _)| condition(&node.status, kind)["status"] == "True");
-    let short = named(short.map(|(kind, resource)| format!("{resource} ({kind})")))?;
-    let about = About::new("node", &node.metadata);
-    Some(about.finding(Name::NodePressure, format!("is short of {short}, and evicts pods"), about.describe()))
 }
 
 fn of_report(about: About<'_>, report: &NodeReport, now: Timestamp) -> Vec<Finding> {

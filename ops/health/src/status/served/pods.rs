@@ -9,13 +9,14 @@ use netproxy::views::{Object, items, text};
 use runtime::{Key, Metadata, Resource};
 use serde::Deserialize;
 
+use super::claims::VOLUMES;
 use super::outcome::{About, GRACE, Outcome, SHORT_GRACE, UnhealthyObject, quoted, word};
+use super::pressure::Placement;
 use super::sources::{Gap, Sources, Warning, condition, has_lasted, is_ready, said, time};
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
 
 const PODS: Resource = Resource::namespaced("", "v1", "pods", "Pod");
-const VOLUMES: Resource = Resource::cluster("", "v1", "persistentvolumes", "PersistentVolume");
 const ATTACHMENTS: Resource =
     Resource::cluster("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment");
 /// Late attachments for one status. Each takes a request, and the pods of further ones are reported without this cause.
@@ -44,6 +45,7 @@ struct Pod {
 #[serde(default, rename_all = "camelCase")]
 struct Spec {
     node_name: String,
+    node_selector: BTreeMap<String, String>,
     scheduler_name: String,
     scheduling_gates: Value,
     volumes: Vec<Volume>,
@@ -76,6 +78,8 @@ pub(super) struct Unready {
     pub(super) fix: String,
     pub(super) needs: Vec<String>,
     pub(super) has_lost_node: bool,
+    /// Set if taints keep the pod from a node.
+    pub(super) placement: Option<Placement>,
 }
 
 /// A container that keeps failing.
@@ -148,7 +152,16 @@ pub(super) async fn reasons(sources: &Sources, namespace: &str) -> Result<Vec<Un
         };
         let place = if node.is_empty() { String::new() } else { format!(" on {node}") };
         let why = format!("pod {}{place}: {}", pod.metadata.name, quoted(&reason));
-        all.push(Unready { needs: needs(&pod).collect(), metadata: pod.metadata, why, fix, has_lost_node });
+        let placement = (node.is_empty() && Obstacle::Taints.is_in(&reason))
+            .then(|| Placement { selector: pod.spec.node_selector.clone(), claims: claims(&pod).collect() });
+        all.push(Unready {
+            needs: needs(&pod).collect(),
+            metadata: pod.metadata,
+            why,
+            fix,
+            has_lost_node,
+            placement,
+        });
     }
     Ok(all)
 }

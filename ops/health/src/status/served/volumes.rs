@@ -16,13 +16,12 @@ use json_tree::Value;
 use netproxy::views::Object;
 use runtime::{Key, Resource};
 
-use super::claims::CLAIMS;
+use super::claims::{CLAIMS, VOLUMES};
 use super::outcome::{Outcome, VolumeBackups, age, listing, named, quoted, word};
 use super::sources::{CONFIG_MAPS, Gap, Sources, is_ready};
 use crate::status::catalog::Name;
 use crate::status::finding::Finding;
 
-const VOLUMES: Resource = Resource::cluster("", "v1", "persistentvolumes", "PersistentVolume");
 const VELERO: Resource =
     Resource::namespaced("velero.io", "v1", "backupstoragelocations", "BackupStorageLocation");
 
