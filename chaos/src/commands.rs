@@ -15,6 +15,12 @@ use suite::{check, report};
 use crate::sim::Seeds;
 
 const TIME_MAX: jiff::SignedDuration = jiff::SignedDuration::from_hours(12);
+/// The workloads that by default run alone. Other ones would cause findings, and `records` needs most of a small machine.
+const ALONE: [(Scenario, Workload); 3] = [
+    (Scenario::Status, Workload::Status),
+    (Scenario::Outages, Workload::Outages),
+    (Scenario::Volumes, Workload::Records),
+];
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -49,7 +55,7 @@ pub enum Command {
 pub struct Run {
     #[arg(value_enum)]
     scenario: Scenario,
-    /// How long faults are installed, for example 90s or 30m. For `status`, the time before the first fault.
+    /// How long faults are installed, for example 90s or 30m. For `status` and `outages`, the time before the first fault.
     #[arg(long, default_value = "2m", value_parser = millis)]
     time: u64,
     /// Determines the schedule of the faults and the choices of the clients [default: a new one].
@@ -122,21 +128,16 @@ impl Run {
         let seed = self.seed.unwrap_or_else(|| tests::random::seed() % 1_000_000_000);
         let faults = if self.faults.is_empty() { self.scenario.faults() } else { self.faults.clone() };
         let mut workloads = Workload::all();
-        // The workload `records` needs most of a small machine, so by default it runs alone.
-        let is_for_volumes =
-            self.scenario == Scenario::Volumes || bug.is_some_and(|bug| bug.breaks().0 == Workload::Records);
-        let is_for_status = self.scenario == Scenario::Status || bug == Some(Bug::OthersLeftOut);
+        let of_scenario = ALONE.iter().find(|(scenario, workload)| {
+            self.scenario == *scenario || bug.is_some_and(|bug| bug.breaks().0 == *workload)
+        });
         workloads.retain(|workload| match self.workloads.is_empty() {
-            true if is_for_status || *workload == Workload::Status => {
-                is_for_status && *workload == Workload::Status
-            }
-            true => (*workload == Workload::Records) == is_for_volumes,
+            true => ALONE.iter().find(|(_, alone)| alone == workload) == of_scenario,
             false => self.workloads.contains(workload),
         });
         let mut plan =
             Plan { seed, servers, has_witness, agents, time_ms: time, workloads, bug, steps: Vec::new() };
-        plan.steps =
-            if plan.judges_status() { in_turn(&faults, seed) } else { schedule(&faults, time, seed) };
+        plan.steps = if plan.is_in_turn() { in_turn(&faults, seed) } else { schedule(&faults, time, seed) };
         Ok(plan)
     }
 }

@@ -25,8 +25,10 @@ fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
             bug,
             steps: Vec::new(),
         };
-        // A server can only leave out a fact that another one has.
-        if plan.judges_status() {
+        if plan.judges_outages() {
+            plan.steps = in_turn(&[Fault::HostPowerCut], 1);
+        } else if plan.is_in_turn() {
+            // A server can only leave out a fact that another one has.
             plan.steps = in_turn(&[Fault::FullDisk], 1);
         }
         let out = tempfile::tempdir().expect("a temporary directory");

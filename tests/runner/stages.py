@@ -176,6 +176,7 @@ STAGES = (
             Part('witness-chaos', 'with a witness, two minutes of lost leaders and ten of all faults'),
             Part('volume-chaos', 'ten minutes of faults during backups, moves and restores of volumes'),
             Part('status-chaos', 'each lasting fault, until the status of every server names it'),
+            Part('outage-chaos', 'each fault of the host of an application, until a notification names both'),
             Part('incidents', 'an hour of ordinary work sends nothing, and each outage of an application is sent',
                  patterns('tests::nodes scenarios::incidents_')),
             Part('planted-bugs', 'the checks find their bugs on a real cluster', patterns('chaos::planted')),

@@ -13,7 +13,7 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::{Commands, DESTINATION, Exit, Reply, Request, STATUS, Servers};
+use crate::cluster::{Commands, DESTINATION, Exit, Reply, Request, SETTINGS, STATUS, Servers};
 use crate::workload::Workload;
 
 /// The comment of a variant says what a cluster with the bug does.
@@ -61,6 +61,8 @@ pub enum Bug {
     SecondWriter,
     /// Leaves the facts of the other hosts out of the status of a server.
     OthersLeftOut,
+    /// Acknowledges the receiver of notifications without storing it.
+    NothingSent,
     /// One server never lists again.
     NeverRecovers,
 }
@@ -90,6 +92,7 @@ impl Bug {
             Self::MoveFromBackup => (Workload::Records, "a move loses nothing"),
             Self::SecondWriter => (Workload::Records, "a volume has one writer"),
             Self::OthersLeftOut => (Workload::Status, "status names the cause"),
+            Self::NothingSent => (Workload::Outages, "an outage is sent"),
             Self::NeverRecovers => (Workload::Set, "recovers by itself"),
         }
     }
@@ -112,6 +115,7 @@ impl BuggyServers {
         path.contains(&format!("/namespaces/{}/", self.bug.breaks().0.name()))
             || (self.bug == Bug::RetainIgnored && path.contains("/persistentvolumes/"))
             || (self.bug == Bug::OthersLeftOut && path == STATUS)
+            || (self.bug == Bug::NothingSent && path == SETTINGS)
     }
 
     fn sometimes(&self) -> bool {
@@ -164,6 +168,7 @@ impl BuggyServers {
                 let (code, status) = self.inner.send(server, request).await?;
                 return Ok((code, without_others(status, server)));
             }
+            (Bug::NothingSent, &Method::PATCH) => *path += "?dryRun=All",
             (Bug::NeverRecovers, &Method::GET) if server == 0 => return Ok((503, Value::Null)),
             _ => {}
         }

@@ -70,7 +70,9 @@ pub trait Servers: Send + Sync {
 
 /// The path of the status, which the web page shows.
 pub const STATUS: &str = "/kontiki/v1/status";
-/// The port of every node that leads to the Service of the workload `service`.
+/// The path of the cluster's settings.
+pub const SETTINGS: &str = "/api/v1/namespaces/kube-system/configmaps/kontiki-settings";
+/// The port of every node that leads to the Service of the workload `service` or `outages`.
 pub const NODE_PORT: u16 = 30080;
 /// The word in the command of a StatefulSet's container that the name of its pod follows.
 pub const IDENTITY: &str = "chaos-identity";
@@ -79,18 +81,23 @@ pub const IDENTITY: &str = "chaos-identity";
 pub trait Nodes: Send + Sync {
     /// The sorted names of the pods of the workload `statefulset` whose containers run now.
     fn identities(&self) -> Vec<String>;
-    /// Sends one request to the Service. Different attempts use different nodes.
+    /// Sends one request to the Service. Different attempts use different nodes, beginning with the servers.
     fn visit(&self, attempt: u64) -> BoxFuture<'_, Outcome>;
     /// The command line, if the nodes are real hosts of Kontiki.
     fn commands(&self) -> Option<Arc<dyn Commands>> {
         None
+    }
+    /// A new port of a client, which the servers reach if they are real hosts.
+    fn listen(&self) -> anyhow::Result<tokio::net::TcpListener> {
+        anyhow::bail!("simulated nodes have no network")
     }
 }
 
 /// The name of the shared directory to which the servers write the backups of the workloads `records` and `status`.
 pub const DESTINATION: &str = "destination";
 
-/// The host with the volume of the workload `status`. Without agents, the workload has no volume.
+/// The host with the volume of the workload `status` or `outages`. Without agents, the first has no volume, and the second
+/// uses the first server.
 pub const VOLUME_HOST: &str = "agent-0";
 
 /// The program `kontiki`, as an administrator uses it.

@@ -202,6 +202,12 @@ pub enum Fact {
     },
     /// A fault from the end of its installation until its repair begins, in a run that judges the status.
     Held(Diagnosis),
+    /// A request to the application of the workload `outages`.
+    Served,
+    /// The text of a notification.
+    Notified(String),
+    /// A fault until its repair begins, in a run that judges the notifications. Each of the findings names it.
+    Lasted(Vec<Finding>),
     /// A request that only drives a story.
     Request(String),
     /// A workload ends after the faults. `Failed` if it did not in time.

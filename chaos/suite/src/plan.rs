@@ -25,6 +25,9 @@ const ALSO_FOR_VOLUMES: [Fault; 7] = [
     Fault::AgentKilled,
     Fault::PacketLoss,
 ];
+/// The faults that last, and hit the host of an application.
+const FOR_OUTAGES: [Fault; 4] =
+    [Fault::AgentKilled, Fault::HostCutOff, Fault::HostPowerCut, Fault::FullVolumeDisk];
 
 /// The files of [`crate::nemesis`] describe the faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
@@ -87,6 +90,8 @@ pub enum Scenario {
     Control,
     /// Each fault in turn, until the status of every server names it. The time of the run is that before the first one.
     Status,
+    /// Each fault of the host of an application in turn, until a notification names the application.
+    Outages,
     /// No faults.
     Calm,
 }
@@ -128,6 +133,7 @@ impl Scenario {
         let belongs = |fault: &Fault| match (self, fault.scenario()) {
             (Self::Status | Self::Mixed, Self::Witness) => false,
             (Self::Status, _) => true,
+            (Self::Outages, _) => FOR_OUTAGES.contains(fault),
             (Self::Mixed, other) => other != Self::Volumes,
             (Self::Control, Self::Network | Self::Processes) => true,
             (Self::Volumes, _) if ALSO_FOR_VOLUMES.contains(fault) => true,
@@ -155,7 +161,7 @@ pub struct Plan {
     #[serde(default)]
     pub has_witness: bool,
     pub agents: u8,
-    /// No fault is installed later. With the workload `status`, none is installed earlier.
+    /// No fault is installed later. If the faults come in turn, none is installed earlier.
     pub time_ms: u64,
     pub workloads: Vec<Workload>,
     pub bug: Option<Bug>,
@@ -163,9 +169,13 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Whether the faults come one at a time, and last until the status names them.
-    pub fn judges_status(&self) -> bool {
-        self.workloads.contains(&Workload::Status)
+    /// Whether the faults come one at a time, and last until the status or a notification names them.
+    pub fn is_in_turn(&self) -> bool {
+        self.workloads.contains(&Workload::Status) || self.judges_outages()
+    }
+
+    pub fn judges_outages(&self) -> bool {
+        self.workloads.contains(&Workload::Outages)
     }
 }
 

@@ -54,7 +54,7 @@ pub fn run(plan: &Plan, upstream: Option<&Path>, out: &Path) -> Result<(Vec<Verd
     runtime.spawn(async move { tokio::signal::ctrl_c().await.map(|()| interrupted.cancel()) });
     let bed = Arc::new(Testbed::create(plan.servers, plan.has_witness, plan.agents, upstream)?);
     let with_records = bed.kontiki().filter(|_| has(Workload::Records));
-    let with_volumes = bed.kontiki().filter(|_| has(Workload::Records) || plan.judges_status());
+    let with_volumes = bed.kontiki().filter(|_| has(Workload::Records) || plan.is_in_turn());
     let equipped = with_volumes.map_or(Ok(()), |kontiki| bed.add_volume_disks(kontiki));
     let history = equipped.and_then(|()| runtime.block_on(load(&bed, plan, &stop)));
     drop(runtime);
@@ -94,12 +94,12 @@ fn check_plan(plan: &Plan, is_upstream: bool) -> Result<()> {
         "the workload records cannot run with backup or volume, because it sets the schedule and recovers all volumes of a node"
     );
     ensure!(
-        !plan.judges_status() || (plan.workloads.len() == 1 && !is_upstream),
-        "the workload status runs alone and only on Kontiki, because other workloads cause findings"
+        !plan.is_in_turn() || (plan.workloads.len() == 1 && !is_upstream),
+        "the workloads status and outages run alone and only on Kontiki, because other workloads cause findings"
     );
     ensure!(
-        !plan.has_witness || !(is_upstream || plan.judges_status()),
-        "a run with a witness can neither test upstream nor have the workload status"
+        !plan.has_witness || !(is_upstream || plan.is_in_turn()),
+        "a run with a witness can neither test upstream nor have the workload status or outages"
     );
     ensure!(
         has(Workload::Set) || plan.steps.iter().all(|step| step.fault != Fault::WitnessAhead),

@@ -8,6 +8,7 @@ mod a_volume_has_one_writer;
 mod a_volume_keeps_its_data;
 mod a_watch_continues_anywhere;
 mod acknowledged_stays;
+pub mod an_outage_is_sent;
 mod bookmarks;
 mod changes;
 mod cycles;
@@ -36,7 +37,7 @@ use crate::history::Entry;
 
 type Check = fn(&[Entry], &mut Verdict);
 
-pub const PROMISES: [(&str, Check); 22] = [
+pub const PROMISES: [(&str, Check); 23] = [
     ("linearizable objects", linearizable_objects::check),
     ("acknowledged stays", acknowledged_stays::check),
     ("unknown is said", unknown_is_said::check),
@@ -58,6 +59,7 @@ pub const PROMISES: [(&str, Check); 22] = [
     ("a move loses nothing", a_move_loses_nothing::check),
     ("a volume has one writer", a_volume_has_one_writer::check),
     ("status names the cause", status_names_the_cause::check),
+    ("an outage is sent", an_outage_is_sent::check),
     ("recovers by itself", recovers_by_itself::check),
 ];
 

@@ -72,6 +72,15 @@ pub fn of(fault: Fault, servers: &[&str], victims: &Victims) -> Result<Diagnosis
     })
 }
 
+/// The findings with which a notification can begin. For an application, a server that is away is a node that is down.
+pub fn of_outage(diagnosis: Diagnosis) -> Vec<Finding> {
+    let as_node = |finding: Finding| match finding.subject.strip_prefix("server/") {
+        Some(host) if finding.name == UNREACHABLE => findings(&NODE_DOWN, "node", &[host]),
+        _ => vec![finding],
+    };
+    diagnosis.causes.into_iter().flat_map(|cause| cause.any_of).flat_map(as_node).collect()
+}
+
 struct Cluster<'a> {
     servers: &'a [&'a str],
     victims: &'a Victims,

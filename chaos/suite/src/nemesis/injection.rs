@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use tests::random::Random;
+use tokio_util::sync::CancellationToken;
 
 use super::diagnosis::{self, Victims};
+use super::outage;
 use crate::check::status_names_the_cause::{DELAY_MAX, named_after};
 use crate::cluster::VOLUME_HOST;
 use crate::history::{Diagnosis, Effect, Fact, Outcome, Recorder};
@@ -27,8 +29,10 @@ pub struct Injection<'a> {
     pub lasts: Duration,
     /// What was done, for the history.
     pub notes: Vec<String>,
-    /// The fault, if the run judges the status.
+    /// The fault, if the run judges the status or the notifications.
     pub judged: Option<Fault>,
+    pub judges_outages: bool,
+    pub stop: &'a CancellationToken,
     pub victims: Victims,
     /// Whether the status has had the time to name the fault.
     pub is_held: Cell<bool>,
@@ -56,13 +60,18 @@ impl<'a> Injection<'a> {
     pub fn hold_until_named<E>(&self, mut step: impl FnMut() -> Result<(), E>) -> Result<bool, E> {
         let Some(diagnosis) = self.diagnosis() else { return Ok(false) };
         let (known, began) = (self.history.count(), self.history.now());
+        self.is_held.set(true);
+        if self.judges_outages {
+            outage::wait_until_sent(self.history, self.stop);
+            self.history.since(began, Outcome::Ok, Fact::Lasted(diagnosis::of_outage(diagnosis)));
+            return Ok(true);
+        }
         while self.history.now() <= began + DELAY_MAX
             && named_after(&self.history.after(known), began, &diagnosis).is_none()
         {
             step()?;
         }
         self.history.since(began, Outcome::Ok, Fact::Held(diagnosis));
-        self.is_held.set(true);
         Ok(true)
     }
 
@@ -104,13 +113,14 @@ impl<'a> Injection<'a> {
 
     pub fn agent(&mut self) -> Option<&'a Host> {
         let index = self.random.draw().checked_rem(self.bed.agents.len() as u64)?;
-        Some(self.note(&self.bed.agents[index as usize]))
+        Some(self.note(&self.bed.agents[if self.judges_outages { 0 } else { index as usize }]))
     }
 
-    /// The host with the volume of the workload `status`, or that on which `records` has last opened its volumes.
+    /// The host with the volume of the workload `status` or `outages`, or that on which `records` has last opened its volumes.
     pub fn holder(&self) -> Option<&'a Host> {
         if self.judged.is_some() {
-            return self.bed.nodes().find(|host| host.name == VOLUME_HOST);
+            let server = self.bed.servers.first().filter(|_| self.judges_outages);
+            return self.bed.nodes().find(|host| host.name == VOLUME_HOST).or(server);
         }
         let node = self.history.after(0).into_iter().rev().find_map(|entry| match entry.fact {
             Fact::Opened { node, .. } => Some(node),
@@ -123,7 +133,7 @@ impl<'a> Injection<'a> {
     pub fn volume_host(&mut self) -> Option<&'a Host> {
         let (holder, all) = (self.holder()?, self.bed.nodes().collect::<Vec<_>>());
         let host = all.get(self.random.below(2 * all.len() as u64) as usize).copied().unwrap_or(holder);
-        Some(self.note(host))
+        Some(self.note(if self.judges_outages { holder } else { host }))
     }
 
     /// Mostly a minority of the servers, often with the leader. Sometimes all of them.

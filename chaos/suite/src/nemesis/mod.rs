@@ -14,6 +14,7 @@ mod kill;
 mod lost_writes;
 mod membership;
 mod node_deleted;
+mod outage;
 mod packet_delay;
 mod packet_loss;
 mod partition;
@@ -55,7 +56,7 @@ impl Nemesis<'_> {
     /// Returns when the time of the plan is over and all faults are healed.
     pub fn run(&self) -> Result<()> {
         let began = Instant::now();
-        if self.plan.judges_status() {
+        if self.plan.is_in_turn() {
             return self.in_turn(began);
         }
         let hosts = Mutex::new(());
@@ -81,6 +82,9 @@ impl Nemesis<'_> {
 
     /// Waits for the end of the last fault's findings, and shows how long the status has taken.
     fn await_health(&self) {
+        if self.plan.judges_outages() {
+            return outage::wait_until_settled(self.history, self.stop);
+        }
         let end = self.history.now() + DELAY_MAX;
         loop {
             let is_over = !self.sleep_until(Instant::now() + RESPITE) || self.history.now() > end;
@@ -146,7 +150,9 @@ impl Nemesis<'_> {
             random: Random(step.seed),
             lasts,
             notes: Vec::new(),
-            judged: self.plan.judges_status().then_some(step.fault),
+            judged: self.plan.is_in_turn().then_some(step.fault),
+            judges_outages: self.plan.judges_outages(),
+            stop: self.stop,
             victims: Victims::default(),
             is_held: false.into(),
         };

@@ -46,6 +46,12 @@ impl Nodes for Containers {
         Some(self.commands.clone())
     }
 
+    fn listen(&self) -> anyhow::Result<tokio::net::TcpListener> {
+        let socket = self.client.socket()?;
+        socket.bind((self.client.address, 0).into())?;
+        Ok(socket.listen(16)?)
+    }
+
     fn visit(&self, attempt: u64) -> BoxFuture<'_, Outcome> {
         let asking = async move {
             let mut stream =

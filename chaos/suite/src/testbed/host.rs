@@ -81,13 +81,16 @@ impl Host {
 
     /// Connects from this host to another one.
     pub async fn connect(&self, to: &Self, port: u16) -> Result<TcpStream> {
+        Ok(self.socket()?.connect((to.address, port).into()).await?)
+    }
+
+    pub fn socket(&self) -> Result<TcpSocket> {
         let namespace = std::fs::File::open(format!("/run/netns/{}", self.namespace))?;
         // A socket stays in the namespace of the thread that created it.
         let thread = std::thread::spawn(move || {
             setns(namespace, CloneFlags::CLONE_NEWNET)?;
             TcpSocket::new_v4()
         });
-        let socket = thread.join().ok().context("a thread panicked")??;
-        Ok(socket.connect((to.address, port).into()).await?)
+        Ok(thread.join().ok().context("a thread panicked")??)
     }
 }

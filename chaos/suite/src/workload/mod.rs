@@ -7,6 +7,7 @@ mod fencing;
 mod finalizer;
 mod lease;
 mod orphans;
+mod outages;
 mod pods;
 mod quota;
 mod records;
@@ -47,6 +48,7 @@ pub enum Workload {
     Volume,
     Records,
     Status,
+    Outages,
 }
 
 impl Workload {
@@ -56,7 +58,7 @@ impl Workload {
 
     /// Whether it needs the real hosts of Kontiki. The simulator and upstream's control plane run the others.
     pub fn needs_hosts(self) -> bool {
-        matches!(self, Self::Backup | Self::Volume | Self::Records | Self::Status)
+        matches!(self, Self::Backup | Self::Volume | Self::Records | Self::Status | Self::Outages)
     }
 
     pub fn name(self) -> String {
@@ -75,6 +77,7 @@ impl Workload {
             Self::Quota => quota::prepare(client).await,
             Self::Service => service::prepare(client, nodes).await,
             Self::Records => records::prepare(client, nodes).await,
+            Self::Outages => outages::prepare(client, nodes).await,
             Self::Status => status::prepare(client, nodes).await,
             Self::Set
             | Self::Append
@@ -102,6 +105,7 @@ impl Workload {
             Self::Finalizer => finalizer::run(client).await,
             Self::Backup => backup::run(client).await,
             Self::Records => records::run(client, nodes).await,
+            Self::Outages => outages::run(client, nodes).await,
             Self::Status => status::run(client, nodes).await,
             Self::Volume => drop(join_all((0..2).map(|_| volume::run(client.fork()))).await),
         }

@@ -17,21 +17,28 @@ const REPLICAS: u64 = 2;
 const ATTEMPTS: u64 = 20;
 
 pub async fn prepare(mut client: Client, nodes: Arc<dyn Nodes>) {
-    let container = json!({
-        "command": ["sh", "-c", "echo works >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"],
-        "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "timeoutSeconds": 5},
-    });
-    let mut deployment = controller("web", REPLICAS, container, 3);
+    let mut deployment = deployment(REPLICAS);
     deployment["spec"]["strategy"] = json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 1}});
     client.create(DEPLOYMENTS, deployment).await;
-    let service = json!({"metadata": {"name": "web"}, "spec": {
-        "type": "NodePort", "selector": {"app": "web"}, "ports": [{"port": 8080, "nodePort": NODE_PORT}],
-    }});
-    client.create("/api/v1/namespaces/service/services", service).await;
+    client.create("/api/v1/namespaces/service/services", node_port()).await;
     client.until(&format!("{DEPLOYMENTS}/web"), is_rolled_out).await;
     while nodes.visit(0).await != Outcome::Ok {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
+}
+
+pub fn deployment(replicas: u64) -> Value {
+    let container = json!({
+        "command": ["sh", "-c", "echo works >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"],
+        "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "timeoutSeconds": 5},
+    });
+    controller("web", replicas, container, 3)
+}
+
+pub fn node_port() -> Value {
+    json!({"metadata": {"name": "web"}, "spec": {
+        "type": "NodePort", "selector": {"app": "web"}, "ports": [{"port": 8080, "nodePort": NODE_PORT}],
+    }})
 }
 
 fn is_rolled_out(deployment: &Value) -> bool {
