@@ -156,22 +156,25 @@ impl Specimen<'_> {
         same("protobuf and JSON create", &dry, &created)
     }
 
-    /// Waits until the server has written the status of a new definition or APIService.
+    /// Waits until the server has written the status of a new object, which would conflict with an update.
     async fn is_settled(&self) -> Step<()> {
-        let awaited = match self.resource().kind.as_str() {
-            "CustomResourceDefinition" => "Established",
-            "APIService" => "Available",
-            _ => return Ok(()),
-        };
-        for _ in 0..1000 {
-            let conditions = self.read().await?["status"]["conditions"].take();
-            let is_awaited = |condition: &Value| condition["type"] == awaited;
-            if conditions.as_array().is_some_and(|conditions| conditions.iter().any(is_awaited)) {
+        for _ in 0..3000 {
+            let object = self.read().await?;
+            let conditions = kinds::tree::list_at(&object, "status.conditions");
+            let has = |awaited: &str| conditions.iter().any(|condition| condition["type"] == awaited);
+            let is_written = match self.resource().kind.as_str() {
+                "CustomResourceDefinition" => has("Established"),
+                "APIService" => has("Available"),
+                "FlowSchema" => has("Dangling"),
+                "ValidatingAdmissionPolicy" => object["status"]["observedGeneration"] == 1,
+                _ => true,
+            };
+            if is_written {
                 return Ok(());
             }
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
-        Err(format!("there is no condition {awaited}"))
+        Err("the server has written no status".to_owned())
     }
 
     /// Reads again if the server has changed the object in the meantime, as it does to report a status.
