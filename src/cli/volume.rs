@@ -143,7 +143,13 @@ pub(super) async fn back_up(
     let request =
         Record { server: of_objects.server.clone(), ..Record::new(record::Request::Backup(backup), "", []) };
     let created = session.create(session.grouped(&request, claims, &[]).await?).await?;
-    session.follow(&created).await
+    let mut ended = session.follow(&created).await?;
+    if ended.result().is_err()
+        && let Ok(present) = session.read(&[CLAIMS], "").await
+    {
+        ended.excuse_deleted(|namespace, name| present.get(CLAIMS, namespace, name).is_none());
+    }
+    Ok(ended)
 }
 
 impl Request {

@@ -12,6 +12,8 @@ use crate::cli::table::{safe, size};
 /// The operations of one command.
 pub(in crate::cli) struct Ended {
     operations: Vec<Operation>,
+    /// The backups that have ended because their claims were deleted.
+    excused: Vec<Operation>,
     /// The claims that were asked for, but have no built-in volume.
     pub(super) foreign: Vec<String>,
     /// Lines about what the command has done or left without an operation.
@@ -34,7 +36,27 @@ impl Undo {
 
 impl Ended {
     pub(super) fn of(operations: Vec<Operation>) -> Self {
-        Self { operations, foreign: Vec::new(), notes: Vec::new() }
+        Self { operations, excused: Vec::new(), foreign: Vec::new(), notes: Vec::new() }
+    }
+
+    /// Turns the failure of a backup into a warning if all of its claims are gone. A backup of a moment later would lack them too,
+    /// and a tenant that deletes a claim must not fail the backup of the cluster.
+    pub(super) fn excuse_deleted(&mut self, is_gone: impl Fn(&str, &str) -> bool) {
+        let is_excused = |Operation { record, .. }: &mut Operation| {
+            record.phase != Phase::Done
+                && !record.claims.is_empty()
+                && record.claims.iter().all(|claim| is_gone(&record.namespace, &claim.name))
+        };
+        self.excused = self.operations.extract_if(.., is_excused).collect();
+        for Operation { record, .. } in &self.excused {
+            let line = |claim: &Claim| {
+                format!(
+                    "! {}/{} was deleted during the backup, which lacks its data",
+                    record.namespace, claim.name
+                )
+            };
+            self.notes.extend(record.claims.iter().map(line));
+        }
     }
 
     /// The records with their ids. A saved pod is only named.
@@ -45,7 +67,7 @@ impl Ended {
             shown["id"] = id.as_str().into();
             shown
         };
-        self.operations.iter().map(shown).collect()
+        self.operations.iter().chain(&self.excused).map(shown).collect()
     }
 
     /// A line for each claim and each warning. Names and warnings contain what users wrote.

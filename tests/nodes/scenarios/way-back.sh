@@ -163,3 +163,15 @@ read -ra advice < <(sed -n 's/.*gets its backup of .* with: kontiki //p' said)
 shows '*shop:1*server-0*' "$KONTIKI" image list -n shop
 once '*shop/data is restored*' "${advice[@]}"
 has_data '@(morning|afternoon stopped)'
+
+# A claim that is deleted during a backup is named, and does not fail it. The command is held until the claim is gone.
+once '*' backup schedule --off
+shop annotate pod db-0 pre.hook.backup.velero.io/{command='["sh", "-c", "touch /v/hook; sleep 999"]',timeout=5m,on-error=Fail} >/dev/null
+"$KONTIKI" backup create "$FOLDER/last" --local "${FOLDER##*/}" >said 2>&1 &
+shows '*"kind":"backup"*' kubectl -n kube-system get configmaps -l kontiki.local/volume-operation -o 'jsonpath={.items[*].data.record}'
+eventually inside 'test -e /v/hook'
+kill -STOP $!
+remove -n shop statefulset/db pvc/data
+kill -CONT $!
+wait $! || { cat said >&2; false; }
+PATIENCE=0 shows '*! shop/data was deleted during the backup*' cat said
