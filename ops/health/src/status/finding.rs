@@ -132,9 +132,8 @@ impl Finding {
             Name::ClockSkew => matches!(other, Some(Name::NodeSilent | Name::NodeClockSkew)),
             Name::CheckIncomplete => is_of_objects && other != Some(Name::CheckIncomplete),
             Name::NodeNotReady | Name::NodeSilent | Name::NodeUnreachable => {
-                let is_about_contact =
-                    matches!(other, Some(Name::NodeNotReady | Name::NodeSilent | Name::NodeUnreachable));
-                subject == self.subject && !is_about_contact
+                // Only these two are judged without the help of the node.
+                subject == self.subject && !matches!(other, Some(Name::NodeNotReady | Name::NodeSilent))
             }
             // The volumes of such a node are neither measured nor backed up.
             Name::VolumeLost => self.explains.iter().any(|claim| claim == subject),
@@ -227,6 +226,7 @@ mod tests {
             (Name::NoLeader, "", "NodeNotReady", "node/a", true),
             (Name::NodeNotReady, "node/a", "NodeDiskFull", "node/a", true),
             (Name::NodeNotReady, "node/a", "NodeSilent", "node/a", false),
+            (Name::NodeNotReady, "node/a", "NodeUnreachable", "node/a", true),
             (Name::DiskFull, "server/a", "DiskSpaceLow", "server/a", false),
         ] {
             assert_eq!(
