@@ -54,7 +54,10 @@ pub(super) async fn check(sources: &Sources, probes: &Probes) -> Result<Outcome,
         let why = results.get(&node.metadata.name)?.1.as_ref()?;
         let state = format!("cannot be reached for logs and exec: {}", quoted(why));
         let fix = "start its process, and open its port 10250 for the servers; on its host: kontiki check";
-        Some(About::new("node", &node.metadata).finding(Name::NodeUnreachable, state, fix))
+        // The node of a server that is away is Ready for a while longer.
+        let needs = vec![format!("server/{}", node.metadata.name)];
+        let finding = About::new("node", &node.metadata).finding(Name::NodeUnreachable, state, fix);
+        Some(Finding { needs, ..finding })
     });
     let unprobed = names.iter().filter(|name| !results.contains_key(**name)).count();
     let unprobed = (unprobed > 0).then(|| {
