@@ -1,7 +1,7 @@
 //! The repository rules that a program can check: which crate may depend on which, what pure code must not use, sizes,
 //! and (in `tidy/`) unused dependencies and names in the documentation.
 //!
-//! The tests only read the repository. A rule is a table row or a short function with its reason. A comment in a checked
+//! Only `UPDATE=1` changes a file. A rule is a table row or a short function with its reason. A comment in a checked
 //! file cannot switch a rule off.
 
 #[path = "tidy/advisories.rs"]
@@ -18,6 +18,8 @@ mod imports;
 mod language;
 #[path = "tidy/ledger.rs"]
 mod ledger;
+#[path = "tidy/limits.rs"]
+mod limits;
 #[path = "tidy/manifests.rs"]
 mod manifests;
 #[path = "tidy/pod_fields.rs"]
