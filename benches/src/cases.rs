@@ -99,11 +99,7 @@ async fn loads(subject: &Subject, options: &Options, table: &mut Table) -> anyho
     case(table, options, &LOADS[4..11], async |table| lists::pods(subject, table).await).await;
     case(table, options, &LOADS[11..12], async |table| writes::pod_status(subject, table).await).await;
     case(table, options, &LOADS[12..13], async |table| watch::fan_out(subject, table).await).await;
-    case(table, options, &LOADS[13..14], async |table| {
-        table.value("loaded_rss", tests::meter::rss_mb(&subject.pids)?, "MB");
-        Ok(())
-    })
-    .await;
+    case(table, options, &LOADS[13..14], async |table| table.memory("loaded_rss", &subject.pids)).await;
     let deployments = async |table: &mut Table| deployments::deployments(subject, table).await;
     case(table, options, &LOADS[14..18], deployments).await;
     case(table, options, &LOADS[18..19], async |table| kinds::kinds(subject, options, table).await).await;

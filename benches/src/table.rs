@@ -71,6 +71,15 @@ impl Table {
         self.row(case, 0, value, unit, Shown::default());
     }
 
+    /// Adds the resident memory of processes, and its allocated and mapped parts.
+    pub fn memory(&mut self, case: &str, pids: &[u32]) -> anyhow::Result<()> {
+        let (resident, mapped) = (::tests::meter::rss_mb(pids)?, ::tests::meter::mapped_mb(pids)?);
+        for (part, value) in [("", resident), ("_allocated", resident - mapped), ("_mapped", mapped)] {
+            self.value(&format!("{case}{part}"), value, "MB");
+        }
+        Ok(())
+    }
+
     /// Adds the result of a load: the CPU time in ms per operation.
     pub fn load(&mut self, case: &str, clients: usize, outcome: &Outcome, operations: usize) {
         let count = f64::from(u32::try_from(operations).unwrap_or(u32::MAX));

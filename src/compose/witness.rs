@@ -24,7 +24,6 @@ pub async fn run(
     let voting = async {
         witness.start::<WitnessChecks>(&store, &peering).await?;
         ready(&witness.description())?;
-        allocator::unmap_program();
         Err(witness.excluded(&store).await)
     };
     let result = tokio::select! {

@@ -67,13 +67,22 @@ pub fn written_bytes(pid: u32) -> anyhow::Result<u64> {
 
 /// Resident memory of all processes in MB (10^6 bytes, as in upstream's figures).
 pub fn rss_mb(pids: &[u32]) -> anyhow::Result<f64> {
-    let mut bytes = 0;
+    status_mb(pids, "VmRSS:")
+}
+
+/// The part of [`rss_mb`] that is mapped from files, mostly the program. The kernel can drop it; the rest is allocated.
+pub fn mapped_mb(pids: &[u32]) -> anyhow::Result<f64> {
+    status_mb(pids, "RssFile:")
+}
+
+fn status_mb(pids: &[u32], field: &'static str) -> anyhow::Result<f64> {
+    let mut kibibytes = 0;
     for pid in pids {
         let status = read(*pid, "status")?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-        bytes += line.trim().trim_end_matches(" kB").trim().parse::<u32>().context("VmRSS")?;
+        let line = status.lines().find_map(|line| line.strip_prefix(field)).context(field)?;
+        kibibytes += line.trim().trim_end_matches(" kB").trim().parse::<u32>().context(field)?;
     }
-    Ok(f64::from(bytes) * 1024.0 / 1e6)
+    Ok(f64::from(kibibytes) * 1024.0 / 1e6)
 }
 
 fn read(pid: u32, file: &str) -> anyhow::Result<String> {

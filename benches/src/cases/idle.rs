@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Subject;
 use crate::client::Call;
 use crate::table::Table;
-use ::tests::meter::{Meter, rss_mb};
+use ::tests::meter::Meter;
 
 /// Time until everything that begins at the start has finished.
 pub(super) const SETTLE: Duration = Duration::from_secs(30);
@@ -21,7 +21,7 @@ pub(super) async fn idle(subject: &Subject, table: &mut Table) -> anyhow::Result
     // Two builds are idle at the same time.
     subject.turn.leave();
     tokio::time::sleep(if subject.quick { QUICK } else { SETTLE }).await;
-    table.value("idle_rss", rss_mb(&subject.pids)?, "MB");
+    table.memory("idle_rss", &subject.pids)?;
     let meter = Meter::start(&subject.pids)?;
     tokio::time::sleep(if subject.quick { QUICK } else { WATCHED }).await;
     let reading = meter.read()?;

@@ -57,12 +57,16 @@ pub(super) async fn cluster(options: &Options, table: &mut Table) -> anyhow::Res
     table.value("cluster_ready", seconds, "s");
     tokio::time::sleep(if options.quick { idle::QUICK } else { idle::SETTLE }).await;
     for (role, count) in [("server", 3), ("agent", 2)] {
-        let mut most: f64 = 0.0;
+        let mut largest = (0.0, 0);
         for index in 0..count {
             let file = cluster.data.path().join(format!("kontiki/{CLUSTER}/{role}-{index}/kontiki.pid"));
-            most = most.max(tests::meter::rss_mb(&[std::fs::read_to_string(file)?.trim().parse()?])?);
+            let pid = std::fs::read_to_string(file)?.trim().parse()?;
+            let size = tests::meter::rss_mb(&[pid])?;
+            if size > largest.0 {
+                largest = (size, pid);
+            }
         }
-        table.value(&format!("cluster_{role}_rss"), most, "MB");
+        table.memory(&format!("cluster_{role}_rss"), &[largest.1])?;
     }
     Ok(())
 }
@@ -77,8 +81,7 @@ pub(super) async fn witness(options: &Options, table: &mut Table) -> anyhow::Res
     tokio::time::sleep(if options.quick { idle::QUICK } else { idle::SETTLE }).await;
     let file = cluster.data.path().join(format!("kontiki/{CLUSTER}/witness-0/kontiki.pid"));
     let pid = std::fs::read_to_string(file)?.trim().parse()?;
-    table.value("witness_rss", tests::meter::rss_mb(&[pid])?, "MB");
-    Ok(())
+    table.memory("witness_rss", &[pid])
 }
 
 /// A local cluster, deleted when dropped.

@@ -17,7 +17,7 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, bail};
 use serde_json::json;
 use tests::hosts::Hosts;
-use tests::meter::{Meter, rss_mb};
+use tests::meter::{Meter, mapped_mb, rss_mb};
 use tests::upstream::Upstream;
 
 use self::cluster::{Cluster, Load, get, retry, until};
@@ -183,6 +183,7 @@ async fn measure(
     figures.add(&format!("{name}: CPU-ms per pod"), meter.read()?.cpu_ms / pods);
     figures.add(&format!("{name}: writes per pod"), (cluster.revision().await? - revision) / pods);
     figures.add(&format!("{name}: memory, MB"), rss_mb(pids)?);
+    figures.add(&format!("{name}: of that mapped, MB"), mapped_mb(pids)?);
     Ok(())
 }
 

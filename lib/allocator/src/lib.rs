@@ -12,13 +12,11 @@
 #![expect(unsafe_code, reason = "an allocator has no safe interface")]
 
 mod collect;
-mod program;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::LazyLock;
 
 use libmimalloc_sys as mi;
-pub use program::unmap_program;
 
 /// The size of each block is a multiple of a word, and so is its address.
 const ALIGNED: usize = size_of::<usize>();
