@@ -49,10 +49,16 @@ fn values(sources: &str) -> Vec<Option<u64>> {
     values
 }
 
-/// The value of a constant that is a number, a product, a shift or a number of seconds.
+/// The value of a constant that is a number, a product, a shift or a number of seconds. `NAME.part` is a field or an element.
 fn constant(source: &str, name: &str) -> Option<u64> {
+    let (name, part) = name.split_once('.').unwrap_or((name, "0"));
     let (_, rest) = source.split_once(&format!("const {name}: "))?;
-    let expression = rest.split_once(';')?.0.split_once(" = ")?.1;
+    let whole = rest.split_once(" = ")?.1.split_once(';')?.0.trim_matches(['(', '[', ']']);
+    let mut parts = whole.split([',', '{', '}']).map(str::trim);
+    let expression = match part.parse() {
+        Ok(index) => parts.nth(index)?,
+        Err(_) => parts.find_map(|field| field.strip_prefix(part)?.strip_prefix(": "))?,
+    };
     let expression =
         expression.trim_start_matches("Duration::from_secs(").trim_end_matches(')').replace('_', "");
     let (factors, shift) = expression.split_once(" << ").unwrap_or((&expression, "0"));
