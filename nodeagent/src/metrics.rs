@@ -27,9 +27,9 @@ use crate::usage;
 use crate::usage::disk::Sizes;
 use crate::usage::measure::Source;
 use crate::usage::mounted::Mounted;
-use crate::usage::rates::Rates;
+use crate::usage::rates::{Demand, Rates};
 
-/// Time between two readings of the CPU times. Each reads one small file per pod and container.
+/// Time between two readings of the CPU times. While clients ask for pods, each reads a file per pod and container.
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// Upper bounds for calls of the container runtime in seconds: each is 2.5 times the one before.
 const CALL_SECONDS: [f64; 14] = [
@@ -100,6 +100,7 @@ struct Inner {
     probes: Counts,
     evictions: Evictions,
     rates: Rates,
+    demand: Demand,
     /// Sizes of volumes and logs.
     sizes: Sizes,
     mounted: Mounted,
@@ -150,6 +151,7 @@ impl Default for Metrics {
             probes: Counts::default(),
             evictions: Evictions::default(),
             rates: Rates::default(),
+            demand: Demand::default(),
             sizes: Sizes::default(),
             mounted: Mounted::default(),
             images_dir: Mutex::default(),
@@ -337,16 +339,26 @@ impl Metrics {
                 () = shutdown.cancelled() => return,
                 _ = ticks.tick() => {}
             }
-            let metrics = self.clone();
-            // A failed reading is repeated with the next tick.
-            let _ = tokio::task::spawn_blocking(move || metrics.sample_cpu()).await;
+            self.sample_cpu().await;
         }
     }
 
-    fn sample_cpu(&self) {
-        if let Some(times) = self.usage(|source| source.cpu_times()) {
-            self.0.rates.update(times, Instant::now());
+    /// Waits until the recent CPU usage of the pods is known, and keeps it known for a while.
+    pub(crate) async fn measure_pods(&self) {
+        if let Some(window) = self.0.demand.note(Instant::now()) {
+            self.sample_cpu().await;
+            tokio::time::sleep(window).await;
+            self.sample_cpu().await;
         }
+    }
+
+    async fn sample_cpu(&self) {
+        let (metrics, with_pods) = (self.clone(), self.0.demand.lasts(Instant::now()));
+        let read = move |source: &Source<'_>| {
+            source.rates.update(source.with_pods(with_pods).cpu_times(), Instant::now())
+        };
+        // A failed reading is repeated with the next tick.
+        let _ = tokio::task::spawn_blocking(move || metrics.usage(read)).await;
     }
 
     /// Writes the resource usage of the containers, with the names of cAdvisor. Reads several files for each container.

@@ -39,9 +39,14 @@ const FAMILIES: [(&str, &str, Figure); 6] = [
     }),
 ];
 
-/// Returns the usage of the node and its pods. `only_cpu_and_memory=true` leaves out what takes longer to read.
+/// Returns the usage of the node and its pods. `only_cpu_and_memory=true` leaves out what takes longer to read, and
+/// `only_node=true` the pods.
 pub async fn summary(State(agent): State<Agent>, query: Query) -> Result<Response, Refusal> {
     let shared = agent.shared;
+    let with_pods = query.get("only_node") != Some("true");
+    if with_pods {
+        shared.options.metrics.measure_pods().await;
+    }
     let images = match query.get("only_cpu_and_memory") {
         Some("true") => None,
         _ => Some(images(&shared).await?),
@@ -49,7 +54,9 @@ pub async fn summary(State(agent): State<Agent>, query: Query) -> Result<Respons
     let read = tokio::task::spawn_blocking(move || {
         let (options, memory) = (&shared.options, shared.facts.memory_bytes);
         let details = images.map(|images| Details { images, sizes: options.metrics.sizes() });
-        options.metrics.usage(|source| summary::summary(source, options, memory, details.as_ref()))
+        options
+            .metrics
+            .usage(|source| summary::summary(&source.with_pods(with_pods), options, memory, details.as_ref()))
     });
     let summary = read.await.ok().flatten();
     let failed =

@@ -56,6 +56,11 @@ pub struct Snapshot<'a> {
 }
 
 impl<'a> Source<'a> {
+    /// The same source, or one for the totals of the node only.
+    pub fn with_pods(self, with_pods: bool) -> Self {
+        Source { pods: if with_pods { self.pods } else { &[] }, ..self }
+    }
+
     /// Reads the usage.
     pub fn read(&self, now: Timestamp) -> Snapshot<'a> {
         let mut machine = self.cgroup(Some(MACHINE.to_owned()));

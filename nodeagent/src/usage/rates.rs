@@ -2,11 +2,37 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The last reading of each cgroup, by path. There are as many entries as cgroups at the last reading.
 #[derive(Debug, Default)]
 pub struct Rates(Mutex<BTreeMap<String, Reading>>);
+
+/// The time between two readings for a client that waits for them.
+const WINDOW_MIN: Duration = Duration::from_secs(1);
+/// How long the pods are measured after the last request. Autoscalers ask every 15 seconds.
+const DEMAND_LASTS: Duration = Duration::from_mins(10);
+
+/// The first and the last of the recent requests for the usage of pods.
+#[derive(Debug, Default)]
+pub struct Demand(Mutex<Option<(Instant, Instant)>>);
+
+impl Demand {
+    /// Notes a request. Returns how long it has to wait between two readings, unless earlier requests have caused them.
+    pub fn note(&self, now: Instant) -> Option<Duration> {
+        let mut requests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = requests.filter(|(_, last)| now - *last < DEMAND_LASTS).map_or(now, |(first, _)| first);
+        *requests = Some((first, now));
+        (now - first < 2 * WINDOW_MIN).then_some(WINDOW_MIN)
+    }
+
+    pub fn lasts(&self, now: Instant) -> bool {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_some_and(|(_, last)| now - last < DEMAND_LASTS)
+    }
+}
 
 #[derive(Debug, Clone, Copy)]
 struct Reading {
@@ -23,6 +49,9 @@ impl Rates {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let next = times.into_iter().map(|(path, total)| {
             let before = known.get(&path);
+            if let Some(before) = before.filter(|before| now - before.at < WINDOW_MIN / 2) {
+                return (path, *before);
+            }
             let rate = before.and_then(|before| rate(before, total, now));
             (path, Reading { at: now, total, rate })
         });
@@ -43,8 +72,6 @@ fn rate(before: &Reading, total: u64, now: Instant) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -60,5 +87,17 @@ mod tests {
         assert_eq!((rates.of("/a"), rates.of("/b")), (Some(500_000_000), None));
         read(20, &[("/a", 0)]);
         assert_eq!(rates.of("/a"), None, "the cgroup was created anew");
+    }
+
+    #[test]
+    fn only_the_first_requests_after_a_pause_wait_for_their_readings() {
+        let (demand, start) = (Demand::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        assert!(!demand.lasts(start));
+        assert_eq!(
+            [0, 0, 15, 600, 1200].map(|seconds| demand.note(at(seconds)).is_some()),
+            [true, true, false, false, true]
+        );
+        assert_eq!([1799, 1800].map(|seconds| demand.lasts(at(seconds))), [true, false]);
     }
 }

@@ -170,6 +170,8 @@ fn monitoring_reads_the_usage_of_the_node() {
         assert_eq!(summary["pods"][0]["containers"][0]["name"], "a");
         let short = json(get("/stats/summary?only_cpu_and_memory=true").await);
         assert!(short["node"]["fs"].is_null() && short["node"]["cpu"].is_object(), "{short}");
+        let totals = json(get("/stats/summary?only_cpu_and_memory=true&only_node=true").await);
+        assert!(totals["pods"][0].is_null() && totals["node"]["cpu"].is_object(), "{totals}");
         assert!(get("/metrics/resource").await.contains("\nnode_cpu_usage_seconds_total "));
         assert!(get("/metrics/probes").await.contains("# TYPE prober_probe_total counter\n"));
         let settings = json(get("/configz").await);

@@ -27,6 +27,8 @@ use std::time::Duration;
 pub(crate) const GROUP: &str = "metrics.k8s.io";
 pub(crate) const VERSION: &str = "v1beta1";
 const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
+/// Without the pods. A kubelet ignores the parameter.
+const NODE_SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true&only_node=true";
 /// Number of agents that are asked at the same time for one request.
 const AGENTS_MAX: usize = 50;
 /// Time after which an agent's node is left out, so that a silent node does not delay the others.
@@ -58,7 +60,7 @@ pub(crate) async fn serve(context: &Context) -> ApiResult<Reply> {
     };
     let nodes: BTreeSet<String> = objects.iter().map(node_of).filter(|node| !node.is_empty()).collect();
     let asked = futures::stream::iter(nodes).map(|node| async move {
-        let summary = summary(context, &node, SUMMARY).await?;
+        let summary = summary(context, &node, if *namespaced { SUMMARY } else { NODE_SUMMARY }).await?;
         Some((node, summary))
     });
     let summaries: BTreeMap<String, Tree> =
@@ -87,7 +89,7 @@ pub(crate) async fn serve(context: &Context) -> ApiResult<Reply> {
 /// The usage of the first nodes by name, if they are ready and have announced the port of an agent.
 pub(crate) async fn of_nodes(context: &Context) -> BTreeMap<String, NodeUsage> {
     let asked = futures::stream::iter(measurable(context)).map(|node| async move {
-        let stats = summary(context, &node, SUMMARY).await?;
+        let stats = summary(context, &node, NODE_SUMMARY).await?;
         let cores = stats["node"]["cpu"]["usageNanoCores"].as_u64()? as f64 / 1e9;
         Some((node, NodeUsage { cores, memory_bytes: stats["node"]["memory"]["workingSetBytes"].as_u64()? }))
     });
