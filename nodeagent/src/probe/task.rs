@@ -1,5 +1,6 @@
 //! Repeats one probe of one container.
 
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
@@ -14,9 +15,8 @@ use crate::locks::KeyedLocks;
 use crate::metrics::probes::Results;
 use crate::model::probe::{Kind, ProbeResult};
 use crate::model::spec;
-use std::sync::Arc;
 
-/// The verdict of a probe.
+/// The verdict of a probe. It is sent when it changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
     /// The runtime's id of the container.
@@ -92,6 +92,13 @@ fn first_wait(
     Duration::try_from(delay - age).unwrap_or_default().max(period / 1000 * inherited.map_or(0, hash))
 }
 
+/// Rounds up to the next of the moments, one second apart, that the probes of healthy containers share. Waking the agent costs
+/// more than a probe does.
+fn on_beat(due: tokio::time::Instant) -> tokio::time::Instant {
+    static FIRST: LazyLock<tokio::time::Instant> = LazyLock::new(tokio::time::Instant::now);
+    due + (Duration::from_secs(1) - Duration::from_nanos((due - *FIRST).subsec_nanos().into()))
+}
+
 async fn run(assignment: TaskInputs, hurry: Arc<Notify>) {
     let TaskInputs { pod, subject, kind, probe, started, is_inherited, recorder, verdicts, results, pauses } =
         assignment;
@@ -102,8 +109,8 @@ async fn run(assignment: TaskInputs, hurry: Arc<Notify>) {
     let age = Timestamp::now().duration_since(started);
     tokio::time::sleep(first_wait(&probe, age, period, is_inherited.then_some(subject.id.as_str()))).await;
     let mut ticks = tokio::time::interval(period);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut series = Series::default();
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    let (mut series, mut reported) = (Series::default(), None);
     loop {
         tokio::select! {
          _ = ticks.tick() => {}
@@ -139,6 +146,13 @@ async fn run(assignment: TaskInputs, hurry: Arc<Notify>) {
             }
         };
         let Some(good) = series.on_answer(good, thresholds) else { continue };
+        if reported.replace(good) == Some(good) {
+            continue;
+        }
+        // Commands would compete for the processors, and miss their timeouts.
+        if good && probe.exec.is_none() {
+            ticks.reset_at(on_beat(tokio::time::Instant::now() + period));
+        }
         let verdict = Verdict { id: subject.id.clone(), kind, good };
         if verdicts.send(verdict).is_err() {
             return;
