@@ -151,11 +151,11 @@ pub async fn tear_down(shared: &Shared, pod_uid: &str) -> Result<(), VolumeError
     let _guard = lock(shared, pod_uid).await;
     let pod_dir = &shared.options.pod_dir(pod_uid);
     // Mounts of subPaths hold files of the volumes open, so they are removed first.
-    unmount_below(&subpath::directory(pod_dir))?;
+    unmount_in(&subpath::directory(pod_dir))?;
     flex::release(shared, pod_uid).await?;
     // A disk is unmounted before another node may have it, and before its session ends.
     for kind in [layout::ISCSI, layout::FC, layout::EARLIER_DISKS, layout::LOCAL] {
-        unmount_below(&volumes_dir(pod_dir, kind))?;
+        unmount_in(&volumes_dir(pod_dir, kind))?;
         // Removing a mount point also ends the copies of its mount in other mount namespaces.
         for point in std::fs::read_dir(volumes_dir(pod_dir, kind)).into_iter().flatten().flatten() {
             let _ = std::fs::remove_dir(point.path());
@@ -235,6 +235,11 @@ fn unsupported(volume: &Spec) -> VolumeError {
     let tree = json_tree::to_value(volume).unwrap_or_default();
     let kind = tree.as_object().and_then(|map| map.keys().find(|key| *key != "name").cloned());
     VolumeError::UnsupportedType { kind: kind.unwrap_or_else(|| "unknown".into()) }
+}
+
+/// For a directory that is no mount point itself, and that most pods lack. The table of mounts grows with the pods of the node.
+fn unmount_in(dir: &Path) -> Result<(), VolumeError> {
+    if dir.try_exists().is_ok_and(|exists| !exists) { Ok(()) } else { unmount_below(dir) }
 }
 
 pub fn unmount_below(dir: &Path) -> Result<(), VolumeError> {
