@@ -9,4 +9,6 @@ pub struct Isolation {
     pub first_user: Option<u32>,
     /// Whether the handler can make a mount and everything below it read-only.
     pub recursive_read_only: bool,
+    /// Whether the process of a new sandbox installs a seccomp filter of its own.
+    pub is_pause_confined: bool,
 }

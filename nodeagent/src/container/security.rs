@@ -151,8 +151,12 @@ pub fn of_sandbox(pod: &Pod, isolation: &Isolation) -> LinuxSandboxSecurityConte
     let context = pod_context(pod);
     let privileged =
         spec::containers(pod).any(|(_, container)| own_context(container).privileged == Some(true));
+    let namespaces = namespaces(pod, isolation);
+    // Compiling the default profile is a tenth of the cost of a start. A container that sees the pause process could take it over
+    // before that has installed its own filter.
+    let needs_profile = !isolation.is_pause_confined || namespaces.pid() != NamespaceMode::Container;
     LinuxSandboxSecurityContext {
-        namespace_options: Some(namespaces(pod, isolation)),
+        namespace_options: Some(namespaces),
         selinux_options: context.se_linux_options.as_ref().map(selinux),
         run_as_user: context.run_as_user.map(|value| Int64Value { value }),
         // The runtime rejects a group without a user.
@@ -163,8 +167,11 @@ pub fn of_sandbox(pod: &Pod, isolation: &Isolation) -> LinuxSandboxSecurityConte
         readonly_rootfs: false,
         supplemental_groups: supplemental_groups(&context),
         privileged,
-        // The pause process needs no more than the default profile, whatever the containers ask for.
-        seccomp: Some(profile(ProfileType::RuntimeDefault)),
+        seccomp: Some(profile(if needs_profile {
+            ProfileType::RuntimeDefault
+        } else {
+            ProfileType::Unconfined
+        })),
         apparmor: None,
         supplemental_groups_policy: groups_policy(&context).into(),
     }
@@ -403,5 +410,21 @@ mod tests {
                 Err("localhostProfile must be set if seccompProfile type is Localhost.".into())
             );
         }
+    }
+
+    #[test]
+    fn only_a_pause_process_that_confines_itself_out_of_reach_goes_without_a_profile() {
+        let has_profile = |is_pause_confined, field: &str| {
+            let pod = json_tree::json!({"spec": {"containers": [], field: true}});
+            let isolation = Isolation { is_pause_confined, ..Isolation::default() };
+            let context = of_sandbox(&json_tree::from_value(pod).expect("a pod"), &isolation);
+            context.seccomp == Some(profile(ProfileType::RuntimeDefault))
+        };
+        assert!(!has_profile(true, "hostIPC"));
+        assert!(
+            has_profile(false, "hostIPC")
+                && has_profile(true, "hostPID")
+                && has_profile(true, "shareProcessNamespace")
+        );
     }
 }

@@ -5,6 +5,7 @@ use sha2::{Digest as _, Sha256};
 
 /// The user and the group of the process, as in upstream's pause image.
 const USER: &str = "65535:65535";
+const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 const BLOCK: usize = 512;
 
 /// Returns an image named `name` that contains only `program`.
@@ -12,17 +13,25 @@ pub fn image(name: &str, program: &[u8]) -> Vec<u8> {
     of_files(name, &[("pause", 0o755, program)], &["/pause"])
 }
 
-/// Returns an image with these files in its root, given as name, mode and content.
-pub fn of_files(name: &str, files: &[(&str, u32, &[u8])], entrypoint: &[&str]) -> Vec<u8> {
-    let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-    let layer = tar(files);
-    let config = json!({
-        "architecture": architecture,
+/// Returns the id that runtimes give that image, whatever its name is.
+pub fn id(program: &[u8]) -> String {
+    digest(config(&tar(&[("pause", 0o755, program)]), &["/pause"]).as_bytes())
+}
+
+fn config(layer: &[u8], entrypoint: &[&str]) -> String {
+    json!({
+        "architecture": ARCHITECTURE,
         "os": "linux",
         "config": { "Entrypoint": entrypoint, "User": USER, "WorkingDir": "/" },
-        "rootfs": { "type": "layers", "diff_ids": [digest(&layer)] },
+        "rootfs": { "type": "layers", "diff_ids": [digest(layer)] },
     })
-    .to_string();
+    .to_string()
+}
+
+/// Returns an image with these files in its root, given as name, mode and content.
+pub fn of_files(name: &str, files: &[(&str, u32, &[u8])], entrypoint: &[&str]) -> Vec<u8> {
+    let layer = tar(files);
+    let config = config(&layer, entrypoint);
     let manifest = json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
@@ -31,7 +40,7 @@ pub fn of_files(name: &str, files: &[(&str, u32, &[u8])], entrypoint: &[&str]) -
     })
     .to_string();
     let mut entry = descriptor("manifest.v1+json", manifest.as_bytes());
-    entry["platform"] = json!({ "os": "linux", "architecture": architecture });
+    entry["platform"] = json!({ "os": "linux", "architecture": ARCHITECTURE });
     entry["annotations"] =
         json!({ "io.containerd.image.name": name, "org.opencontainers.image.ref.name": name });
     let index = json!({ "schemaVersion": 2, "manifests": [entry] }).to_string();

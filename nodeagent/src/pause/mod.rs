@@ -6,6 +6,7 @@ mod archive;
 pub mod probe;
 mod program;
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::runtime::{Runtime, RuntimeError};
@@ -23,6 +24,14 @@ pub async fn ensure(runtime: &dyn Runtime) {
             tracing::warn!(%error, "failed to import the pause image, the runtime will pull it")
         }
     }
+}
+
+/// Whether the next sandbox is known to run this program, which confines itself. Another image can get the name at any time.
+pub async fn is_built_in(runtime: &dyn Runtime) -> bool {
+    static ID: LazyLock<Option<String>> =
+        LazyLock::new(|| program::for_machine(std::env::consts::ARCH).map(|program| archive::id(&program)));
+    let Ok(Some(name)) = runtime.pause_image().await else { return false };
+    runtime.image(name).await.ok().flatten().is_some_and(|image| Some(image.id) == *ID)
 }
 
 /// Returns the name of the image if it was missing.

@@ -184,7 +184,8 @@ impl Round {
             Err(why) => Err(why),
         };
         let created = match isolation {
-            Ok(isolation) => {
+            Ok(mut isolation) => {
+                isolation.is_pause_confined = crate::pause::is_built_in(self.shared.runtime.as_ref()).await;
                 let dns = self.dns();
                 for (reason, message) in dns.warnings {
                     self.shared.recorder.pod(pod, Severity::Warning, reason, message);

@@ -43,7 +43,7 @@ pub async fn of(shared: &Shared, pod: &Pod, observed: &Observed) -> Result<Isola
         }
         _ => None,
     };
-    Ok(Isolation { handler, first_user, recursive_read_only })
+    Ok(Isolation { handler, first_user, recursive_read_only, is_pause_confined: false })
 }
 
 fn unsupported(handler: &str) -> String {

@@ -359,6 +359,7 @@ async fn sandbox_is_killed(api: &Api, dir: &Path) {
     .await;
     let uid = pod["metadata"]["uid"].as_str().expect("a uid").to_owned();
     let sandbox = sandbox_of(dir, &uid).await;
+    pause_confines_itself(dir, &sandbox);
     let ctr = std::process::Command::new("ctr")
         .arg("-a")
         .arg(dir.join("containerd.sock"))
@@ -371,6 +372,22 @@ async fn sandbox_is_killed(api: &Api, dir: &Path) {
     })
     .await;
     assert_ne!(sandbox_of(dir, &uid).await, sandbox);
+}
+
+/// The runtime gives the built-in pause process no seccomp profile, and the process has a filter nevertheless.
+fn pause_confines_itself(dir: &Path, sandbox: &str) {
+    let ctr = |words: &[&str]| {
+        let mut ctr = std::process::Command::new("ctr");
+        let ended =
+            ctr.arg("-a").arg(dir.join("containerd.sock")).args(["-n", "k8s.io"]).args(words).output();
+        String::from_utf8(ended.expect("ctr runs").stdout).expect("text")
+    };
+    let info: Value = serde_json::from_str(&ctr(&["containers", "info", sandbox])).expect("JSON");
+    assert!(info["Spec"]["linux"].is_object() && info["Spec"]["linux"]["seccomp"].is_null(), "{info:#}");
+    let tasks = ctr(&["tasks", "list"]);
+    let pid = tasks.split_whitespace().skip_while(|word| *word != sandbox).nth(1).expect("a task");
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a process");
+    assert!(status.contains("Name:\tpause\n") && status.contains("\nSeccomp:\t2\n"), "{status}");
 }
 
 /// Returns the id of the pod's newest sandbox.
