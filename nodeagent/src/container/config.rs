@@ -72,7 +72,7 @@ pub fn config(
         cdi_devices: Vec::new(),
         labels: labels(pod, container, config_inputs.node_name),
         annotations,
-        log_path: format!("{}/{}.log", container.name, config_inputs.attempt),
+        log_path: log_path(&container.name, config_inputs.attempt),
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),
         tty: container.tty == Some(true),
@@ -159,6 +159,11 @@ pub fn recorded(name: String, annotations: &HashMap<String, String>) -> (Contain
     let lifecycle = Some(Lifecycle { pre_stop, ..Lifecycle::default() });
     let grace = annotations.get(labels::GRACE_PERIOD).and_then(|text| text.parse().ok());
     (Container { name, lifecycle, ports, ..Container::default() }, grace)
+}
+
+/// The path of a container's log in the log directory of its pod.
+pub fn log_path(name: &str, attempt: u32) -> String {
+    format!("{name}/{attempt}.log")
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 /// State of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     /// Created but never started.
     Created,

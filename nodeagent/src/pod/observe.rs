@@ -143,7 +143,7 @@ async fn container(
     Ok(Some(found))
 }
 
-fn state(state: cri::ContainerState) -> State {
+pub fn state(state: cri::ContainerState) -> State {
     match state {
         cri::ContainerState::ContainerCreated => State::Created,
         cri::ContainerState::ContainerRunning => State::Running,

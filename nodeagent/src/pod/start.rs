@@ -90,7 +90,7 @@ pub async fn start(round: &Round, sandbox_id: String, name: &str, role: Role, at
                 round.send(Update::InHook(id.clone(), true));
             }
             round.send(Update::Sized(id.clone(), size));
-            let begun = begin(round, container, role, &id).await;
+            let begun = begin(round, container, role, &id, attempt).await;
             if has_hook && !round.cancelled.is_cancelled() {
                 round.send(Update::InHook(id, false));
             }
@@ -386,7 +386,13 @@ fn absolute(path: &str) -> String {
     if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
 }
 
-async fn begin(round: &Round, container: &Container, role: Role, id: &str) -> Result<(), Failure> {
+async fn begin(
+    round: &Round,
+    container: &Container,
+    role: Role,
+    id: &str,
+    attempt: u32,
+) -> Result<(), Failure> {
     let record = |severity, reason: &str, message: String| {
         round.shared.recorder.container(&round.pod, &container.name, severity, reason, message);
     };
@@ -398,9 +404,11 @@ async fn begin(round: &Round, container: &Container, role: Role, id: &str) -> Re
         return Err(Failure { reason: "RunContainerError", message: error.message });
     }
     record(Severity::Normal, "Started", "Container started".into());
-    link_log(round, container, id).await;
+    link_log(round, &container.name, id, attempt);
     let hook = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
     let Some(hook) = hook.filter(|_| role != Role::Init) else { return Ok(()) };
+    // The worker has to see that the container runs, for its logs and for an exec during the hook.
+    round.send(Update::InHook(id.to_owned(), true));
     let ips = round.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
     let downward_values = round.shared.downward_values(&round.pod, &ips);
     let subject = ProbedContainer {
@@ -441,13 +449,14 @@ async fn begin(round: &Round, container: &Container, role: Role, id: &str) -> Re
     }
 }
 
-async fn link_log(round: &Round, container: &Container, id: &str) {
-    let Some(link) = round.log_link(&container.name, id) else { return };
-    let Ok(status) = round.shared.runtime.container_status(id.to_owned()).await else { return };
+fn link_log(round: &Round, name: &str, id: &str, attempt: u32) {
+    let Some(link) = round.log_link(name, id) else { return };
+    let (pod, options) = (&round.pod, &round.shared.options);
+    let logs = options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
     if let Some(parent) = link.parent() {
         let _ = std::fs::create_dir_all(parent);
     }
-    if let Err(error) = std::os::unix::fs::symlink(status.log_path, &link) {
+    if let Err(error) = std::os::unix::fs::symlink(logs.join(config::log_path(name, attempt)), &link) {
         tracing::debug!(%error, link = %link.display(), "failed to create link to log");
     }
 }

@@ -1,6 +1,7 @@
 //! Starts and ends the workers: one for each pod that is bound to this node or still exists in the runtime.
 
 mod affinity;
+mod changes;
 mod critical;
 mod orphans;
 mod statics;
@@ -8,13 +9,14 @@ mod succession;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ::runtime::{Event, Resource, Source, Watch, panics};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::changes::{Change, States};
 use super::admission::{self, Capacity};
 use super::allocation::{self, PendingResizes};
 use super::worker::{self, WorkerInputs};
@@ -24,6 +26,7 @@ use crate::events::Severity;
 use crate::hardware::grant;
 use crate::logs::remains;
 use crate::model::failure::{PodFailure, Reason};
+use crate::model::observed::State;
 use crate::model::spec;
 use crate::node::labels::Labels;
 use crate::pod_table::{DesiredPod, Entry, Observation, Pods};
@@ -33,6 +36,7 @@ use crate::statics::{Files, mirror};
 
 struct Handle {
     desired: watch::Sender<DesiredPod>,
+    observation: watch::Receiver<Observation>,
     wake: Arc<Notify>,
     done: CancellationToken,
 }
@@ -48,7 +52,6 @@ struct Supervisor {
     /// Uids of pods that exist and cannot be decoded. Their containers are left as they are.
     unreadable: BTreeSet<String>,
     finished: (mpsc::UnboundedSender<String>, mpsc::UnboundedReceiver<String>),
-    states: HashMap<String, Vec<(String, i32)>>,
     sweep: orphans::Sweep,
     /// The labels that were read for the admission of the pods of the current event.
     fresh_labels: Option<Labels>,
@@ -70,7 +73,7 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
     let own = format!("spec.nodeName={}", shared.options.node_name);
     let source = Source::all(&Resource::of::<Pod>()).fields(&own);
     let mut events = Watch::<Pod>::new(shared.objects.client().clone(), source);
-    let mut inventories = watch_runtime(Arc::clone(&shared), shutdown.clone());
+    let mut changes = changes::follow(Arc::clone(&shared), shutdown.clone());
     let mut supervisor = Supervisor {
         shared,
         pods,
@@ -80,7 +83,6 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
         mirrors: BTreeMap::new(),
         unreadable: BTreeSet::new(),
         finished: mpsc::unbounded_channel(),
-        states: HashMap::new(),
         sweep: orphans::Sweep::at(Instant::now()),
         fresh_labels: None,
         shutdown: shutdown.clone(),
@@ -104,7 +106,10 @@ pub async fn run(shared: Arc<Shared>, pods: Pods, sources: Sources, shutdown: Ca
                 supervisor.accept_resizes();
             }
             () = files.changed() => supervisor.sync_statics(),
-            Some(inventory) = inventories.recv() => supervisor.on_inventory(&inventory),
+            Some(change) = changes.recv() => match change {
+                Change::Ended(id) => supervisor.on_ended(&id),
+                Change::Listed(inventory) => supervisor.on_inventory(&inventory),
+            },
             Some(uid) = supervisor.finished.1.recv() => {
                 supervisor.on_finished(&uid);
                 supervisor.sync_statics();
@@ -122,52 +127,6 @@ async fn known(labels: &mut watch::Receiver<Option<Labels>>) -> bool {
         std::future::pending::<()>().await;
     }
     is_known
-}
-
-/// Pauses between an event of the runtime and the observations after it. One observation is not enough, because the
-/// event about a container's end can arrive before the runtime updates its own state.
-const PAUSES: [Duration; 4] =
-    [Duration::from_millis(20), Duration::from_millis(180), Duration::from_secs(1), Duration::from_secs(3)];
-
-/// Lists all sandboxes and containers of the node after each event. The receiver gets only the newest list.
-fn watch_runtime(shared: Arc<Shared>, shutdown: CancellationToken) -> mpsc::Receiver<Inventory> {
-    let (sender, receiver) = mpsc::channel(1);
-    let start = move || list_runtime(Arc::clone(&shared), sender.clone(), shutdown.clone());
-    tokio::spawn(panics::retrying("runtime-list", start));
-    receiver
-}
-
-async fn list_runtime(shared: Arc<Shared>, sender: mpsc::Sender<Inventory>, shutdown: CancellationToken) {
-    let label = (NODE_LABEL.to_owned(), shared.options.node_name.clone());
-    let mut pauses = PAUSES[1..].iter().copied();
-    loop {
-        let began = Instant::now();
-        let inventory = shared.runtime.inventory(label.clone()).await;
-        match inventory {
-            Ok(inventory) => {
-                shared.options.metrics.listed(began.elapsed());
-                if sender.send(inventory).await.is_err() {
-                    return;
-                }
-            }
-            Err(error) => tracing::debug!(%error, "failed to list sandboxes and containers"),
-        }
-        let again = async {
-            match pauses.next() {
-                Some(pause) => tokio::time::sleep(pause).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = again => {}
-            () = shared.runtime.changed() => {
-                // A starting pod causes several events. One list after a short pause covers them all.
-                tokio::time::sleep(PAUSES[0]).await;
-                pauses = PAUSES[1..].iter().copied();
-            }
-        }
-    }
 }
 
 impl Supervisor {
@@ -359,7 +318,12 @@ impl Supervisor {
         let room = self.preempt(&desired.pod, victims);
         let (sender, receiver) = watch::channel(desired);
         let (observation, shown) = watch::channel(Observation::default());
-        let handle = Handle { desired: sender, wake: Arc::default(), done: CancellationToken::new() };
+        let handle = Handle {
+            desired: sender,
+            observation: shown.clone(),
+            wake: Arc::default(),
+            done: CancellationToken::new(),
+        };
         let inputs = WorkerInputs {
             shared: Arc::clone(&self.shared),
             desired: receiver,
@@ -386,37 +350,36 @@ impl Supervisor {
     fn on_finished(&mut self, uid: &str) {
         let handle = self.handles.remove(uid);
         assert!(handle.is_some(), "a worker ends only once");
-        self.states.remove(uid);
         self.sweep.after_worker(&self.shared.options.pod_dir(uid), Instant::now());
         self.pods.entries.write().expect("no panic while held").remove(uid);
     }
 
-    /// Wakes the workers whose pods changed. Once all pods are known, adopts sandboxes and containers without a
+    /// Wakes the worker that has not seen this end yet. One that has never seen the id is about to look, because it has just
+    /// created it.
+    fn on_ended(&self, id: &str) {
+        let is_unaware = |handle: &&Handle| {
+            let observation = handle.observation.borrow();
+            changes::seen(&observation.observed).any(|(other, state)| other == id && state != State::Exited)
+        };
+        self.handles.values().filter(is_unaware).for_each(|handle| handle.wake.notify_one());
+    }
+
+    /// Wakes the workers that have seen something else. Once all pods are known, adopts sandboxes and containers without a
     /// worker.
     fn on_inventory(&mut self, inventory: &Inventory) {
-        let mut now: HashMap<String, Vec<(String, i32)>> = HashMap::new();
-        for sandbox in &inventory.sandboxes {
-            if let Some(uid) = sandbox.labels.get(labels::POD_UID) {
-                now.entry(uid.clone()).or_default().push((sandbox.id.clone(), sandbox.state));
-            }
-        }
-        for container in &inventory.containers {
-            if let Some(uid) = container.labels.get(labels::POD_UID) {
-                now.entry(uid.clone()).or_default().push((container.id.clone(), container.state));
-            }
-        }
-        for state in now.values_mut() {
-            state.sort();
+        let mut listed: HashMap<&String, States<'_>> = HashMap::new();
+        for (uid, item) in changes::listed(inventory) {
+            listed.entry(uid).or_default().insert(item);
         }
         for (uid, handle) in &self.handles {
-            if now.get(uid) != self.states.get(uid) {
+            let observed = Arc::clone(&handle.observation.borrow().observed);
+            if listed.remove(uid).unwrap_or_default() != States::from_iter(changes::seen(&observed)) {
                 handle.wake.notify_one();
             }
         }
         if *self.pods.is_listed.borrow() && self.sources.files.is_read() {
             self.adopt_orphans(inventory, &BTreeSet::new());
         }
-        self.states = now;
     }
 
     /// Adopts what is left of deleted pods before the first list of pods is applied. A pod that was replaced while no agent

@@ -41,7 +41,7 @@ use crate::shared::Shared;
 
 /// The name of the workers in the count of panics.
 const COMPONENT: &str = "pod-worker";
-/// Longest time between two observations; upstream's period.
+/// Longest time between two plans; upstream's period.
 const RESYNC: Duration = Duration::from_secs(60);
 /// Pause after a failed observation or round.
 const PAUSE: SignedDuration = SignedDuration::from_secs(2);
@@ -217,16 +217,11 @@ impl Worker {
                 Wake::Shutdown => return,
                 Wake::Desired => {}
                 Wake::Verdict(verdict) => self.on_verdict(verdict),
-                // A container that was created or started is reported at once, not only at the end of the round.
-                Wake::Update(update) => {
-                    update.apply(&mut self.memory);
-                    stale = true;
-                }
+                Wake::Update(update) => stale |= self.on_update(update),
                 Wake::Runtime => stale = true,
                 Wake::Time => {
                     if tokio::time::Instant::now() >= resync {
                         resync = tokio::time::Instant::now() + RESYNC;
-                        stale = true;
                     }
                     stale |= self.hold_until.is_some();
                 }
@@ -240,10 +235,16 @@ impl Worker {
                 }
             }
             while let Ok(update) = self.updates.1.try_recv() {
-                update.apply(&mut self.memory);
-                stale = true;
+                stale |= self.on_update(update);
             }
         }
+    }
+
+    /// Returns whether to observe the runtime. A started container is reported at once, not only at the end of the round.
+    fn on_update(&mut self, update: Update) -> bool {
+        let is_start = matches!(update, Update::Waiting(..) | Update::InHook(..));
+        update.apply(&mut self.memory);
+        is_start
     }
 
     /// Plans the next actions, and reports the status.

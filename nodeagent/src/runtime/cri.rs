@@ -1,14 +1,14 @@
 //! The CRI client for containerd.
 //!
 //! Every call has a timeout, and the channel reconnects at the next call. CRI's event stream is missing before
-//! containerd 1.7. [`Runtime::changed`] therefore subscribes to containerd's Events service on the same socket. If
+//! containerd 1.7. [`Runtime::ended`] therefore subscribes to containerd's Events service on the same socket. If
 //! that fails, the caller polls once a second.
 //!
 //! Upstream: `k8s.io/cri-client/pkg`.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use prost::Message;
@@ -19,6 +19,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
 use super::containerd::NAMESPACE;
+use super::ends::Ends;
 use super::{ExecOutput, Inventory, Runtime, RuntimeError, RuntimeFuture, containerd, snapshots};
 use crate::cgroups::Driver;
 use crate::{Metrics, grpc};
@@ -29,9 +30,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a pull, which may transfer gigabytes.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Longest time between two full observations of the runtime, even without an event.
-const RELIST: Duration = Duration::from_secs(30);
-/// The same while there is no event stream.
+/// Time between two attempts to subscribe, and so between two lists of a runtime without events.
 const POLL: Duration = Duration::from_secs(1);
 
 /// A client of the runtime service and the image service of one socket.
@@ -48,7 +47,10 @@ pub struct Cri {
 #[derive(Default)]
 struct Events {
     changed: Notify,
+    ends: Ends,
     is_subscribed: AtomicBool,
+    /// The name of the pause image. containerd reads it at its start, so it holds as long as the subscription.
+    pause_image: Mutex<Option<Option<String>>>,
 }
 
 impl Cri {
@@ -84,7 +86,8 @@ async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(events: &Events, 
             tracing::debug!(%error, "no event stream from containerd, polling");
         }
         events.is_subscribed.store(false, Ordering::Relaxed);
-        // Events between two subscriptions are lost, so the caller has to look once.
+        *events.pause_image.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        // Events between two subscriptions are lost, so the caller has to look.
         events.changed.notify_one();
         tokio::time::sleep(POLL.max(::runtime::panics::pause(panics))).await;
     }
@@ -92,29 +95,30 @@ async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(events: &Events, 
 
 /// Receives events until the stream ends.
 async fn subscribe(channel: Channel, events: &Events) -> Result<(), tonic::Status> {
-    let filters = ["start", "exit", "oom", "delete"]
-        .map(|what| format!("topic==\"/tasks/{what}\",namespace=={NAMESPACE}"))
-        .to_vec();
+    let filters =
+        ["exit", "delete"].map(|what| format!("topic==\"/tasks/{what}\",namespace=={NAMESPACE}")).to_vec();
     let request = SubscribeRequest { filters }.encode_to_vec();
     let method = "/containerd.services.events.v1.Events/Subscribe";
     let mut stream = grpc::server_streaming(channel, method, request).await?;
     events.is_subscribed.store(true, Ordering::Relaxed);
     while let Some(envelope) = stream.message().await? {
-        if !is_exec_exit(&grpc::decode(envelope)?) {
+        if ended_id(&grpc::decode(envelope)?).is_some_and(|id| !events.ends.push(id)) {
             events.changed.notify_one();
         }
     }
     Ok(())
 }
 
-/// Whether the event is the end of an exec. Such an event does not change the container, and every exec probe causes
-/// one.
-fn is_exec_exit(envelope: &Envelope) -> bool {
-    let Some(event) = envelope.event.as_ref().filter(|_| envelope.topic == "/tasks/exit") else {
-        return false;
-    };
-    let exit = TaskExit::decode(event.value.as_slice()).unwrap_or_default();
-    exit.id != exit.container_id
+/// The sandbox or container that has ended, unless the event is the end of an exec, of which each exec probe causes one. CRI
+/// shows an end only after the deletion of the task, which a busy node reports seconds after the exit.
+fn ended_id(envelope: &Envelope) -> Option<String> {
+    let event = envelope.event.as_ref()?.value.as_slice();
+    if envelope.topic == "/tasks/delete" {
+        // The id is the first field, as in protobuf's wrapper of a string.
+        return String::decode(event).ok();
+    }
+    let exit = TaskExit::decode(event).ok()?;
+    (exit.id == exit.container_id).then_some(exit.id)
 }
 
 impl Cri {
@@ -433,10 +437,16 @@ impl Runtime for Cri {
             |answer: api::StatusResponse| Ok(containerd::pause_image_of_status(&answer.info)),
         );
         Box::pin(async move {
-            match reported.await? {
-                Some(name) => Ok(Some(name)),
-                None => Ok(containerd::configured_pause_image(&self.socket).await),
+            let known = || self.events.pause_image.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(name) = known().clone() {
+                return Ok(name);
             }
+            let name = match reported.await? {
+                Some(name) => Some(name),
+                None => containerd::configured_pause_image(&self.socket).await,
+            };
+            *known() = Some(name.clone());
+            Ok(name)
         })
     }
 
@@ -444,12 +454,17 @@ impl Runtime for Cri {
         Box::pin(containerd::import(&self.socket, archive))
     }
 
+    fn ended(&self) -> std::pin::Pin<Box<dyn Future<Output = String> + Send + '_>> {
+        Box::pin(self.events.ends.next())
+    }
+
     fn changed(&self) -> std::pin::Pin<Box<dyn Future<Output = ()> + Send + '_>> {
         Box::pin(async move {
             let is_subscribed = self.events.is_subscribed.load(Ordering::Relaxed);
-            let longest = if is_subscribed { RELIST } else { POLL };
-            // After the timeout, the caller looks without an event.
-            let _ = tokio::time::timeout(longest, self.events.changed.notified()).await;
+            tokio::select! {
+                () = self.events.changed.notified() => {}
+                () = tokio::time::sleep(POLL), if !is_subscribed => {}
+            }
         })
     }
 }
@@ -463,6 +478,6 @@ async fn the_runtime_is_polled_after_a_panic_until_the_next_subscription() {
         assert!(count > 2, "an injected fault");
         std::future::pending().await
     });
-    tokio::time::timeout(RELIST, repeating).await.expect_err("it never ends");
+    tokio::time::timeout(30 * POLL, repeating).await.expect_err("it never ends");
     assert_eq!(*found.lock().unwrap(), [false; 3]);
 }

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use proto::containerd::FileSystem;
 use proto::cri as api;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use crate::cgroups::Driver;
 
+use super::ends::Ends;
 use super::{ExecOutput, Inventory, Runtime, RuntimeError, RuntimeFuture};
 
 /// The only image that is imported.
@@ -23,7 +24,7 @@ const PAUSE_IMAGE: &str = "pause:fake";
 #[derive(Default)]
 pub struct Fake {
     state: Mutex<State>,
-    changed: Notify,
+    ends: Ends,
     panics: AtomicBool,
     /// Whether lists have to wait.
     is_held: watch::Sender<bool>,
@@ -41,6 +42,8 @@ struct State {
     /// Images that can be pulled, with the password that this takes.
     registry: BTreeMap<String, String>,
     calls: Vec<String>,
+    /// The number of lists, by the key of the label that they select.
+    lists: BTreeMap<String, u64>,
     stream_url: Option<String>,
     status: api::StatusResponse,
     /// The handler of the newest sandbox.
@@ -74,12 +77,12 @@ impl Fake {
         let mut state = self.lock();
         let now = state.tick();
         let running = api::ContainerState::ContainerRunning;
-        let held = state.containers.values_mut().filter(|held| held.state == running && held.name() == name);
-        if let Some(held) = held.last() {
+        let held =
+            state.containers.iter_mut().filter(|(_, held)| held.state == running && held.name() == name);
+        if let Some((id, held)) = held.last() {
             held.end(code, now);
+            self.ends.push(id.clone());
         }
-        drop(state);
-        self.changed.notify_one();
     }
 
     /// Makes the next request for the details of a container panic, like a failed assertion in its caller.
@@ -126,6 +129,13 @@ impl Fake {
         newest.flat_map(|held| held.config.envs.iter().map(|variable| variable.key.clone())).collect()
     }
 
+    /// Returns how often the whole node was listed, and how often one pod.
+    pub fn lists(&self) -> [u64; 2] {
+        let state = self.lock();
+        let of_pods = state.lists.get("io.kubernetes.pod.uid").copied().unwrap_or(0);
+        [state.lists.values().sum::<u64>() - of_pods, of_pods]
+    }
+
     /// Returns the mounts of all containers.
     pub fn mounts(&self) -> Vec<api::Mount> {
         self.lock().containers.values().flat_map(|held| held.config.mounts.clone()).collect()
@@ -155,13 +165,24 @@ impl Fake {
         &self,
         change: impl FnOnce(&mut State) -> Result<T, RuntimeError>,
     ) -> RuntimeFuture<'_, T> {
-        let result = change(&mut self.lock());
-        self.changed.notify_one();
+        let mut state = self.lock();
+        let before = state.running();
+        let result = change(&mut state);
+        for id in before.difference(&state.running()) {
+            self.ends.push(id.clone());
+        }
         Box::pin(std::future::ready(result))
     }
 }
 
 impl State {
+    fn running(&self) -> BTreeSet<String> {
+        let sandboxes = self.sandboxes.iter().filter(|(_, (_, ready, _))| *ready).map(|(id, _)| id);
+        let containers =
+            self.containers.iter().filter(|(_, held)| held.state == api::ContainerState::ContainerRunning);
+        sandboxes.chain(containers.map(|(id, _)| id)).cloned().collect()
+    }
+
     fn tick(&mut self) -> i64 {
         let now = i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX);
         self.clock = now.max(self.clock + 1);
@@ -246,7 +267,8 @@ impl Runtime for Fake {
     }
 
     fn inventory(&self, (key, value): (String, String)) -> RuntimeFuture<'_, Inventory> {
-        let state = self.lock();
+        let mut state = self.lock();
+        *state.lists.entry(key.clone()).or_default() += 1;
         let has = |labels: &std::collections::HashMap<String, String>| labels.get(&key) == Some(&value);
         let sandboxes = state.sandboxes.iter().filter(|(_, (config, ..))| has(&config.labels));
         let sandboxes = sandboxes.map(|(id, (config, ready, created))| api::PodSandbox {
@@ -500,6 +522,10 @@ impl Runtime for Fake {
     }
 
     fn changed(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
-        Box::pin(async { self.changed.notified().await })
+        Box::pin(std::future::pending())
+    }
+
+    fn ended(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>> {
+        Box::pin(self.ends.next())
     }
 }

@@ -7,6 +7,7 @@
 
 pub(crate) mod containerd;
 pub mod cri;
+mod ends;
 pub mod fake;
 pub mod report;
 pub(crate) mod shaping;
@@ -135,7 +136,10 @@ pub trait Runtime: Send + Sync + 'static {
     fn pause_image(&self) -> RuntimeFuture<'_, Option<String>>;
     /// Imports an image from an archive.
     fn import(&self, archive: Vec<u8>) -> RuntimeFuture<'_, ()>;
-    /// Waits until sandboxes or containers may have changed. Returns without a change after the relist period at the
-    /// latest. Supports one caller: a change while no caller waits ends the next wait at once.
+    /// Waits for the end of a sandbox or a container, and returns its id. Supports one caller.
+    fn ended(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>>;
+
+    /// Waits until there may have been a change that [`Runtime::ended`] has missed. Supports one caller: a change while no
+    /// caller waits ends the next wait at once.
     fn changed(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 }

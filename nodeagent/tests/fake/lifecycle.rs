@@ -205,3 +205,23 @@ fn a_pod_continues_after_the_stopped_sandbox_of_a_kubelet() {
         agent.stop().await;
     });
 }
+
+#[test]
+fn the_start_and_the_end_of_a_pod_list_only_that_pod() {
+    const COUNT: u64 = 20;
+    single_threaded().block_on(async {
+        let (bench, began) = (Bench::new(), std::time::Instant::now());
+        let agent = bench.start();
+        for name in (0..COUNT).map(|number| format!("job-{number}")) {
+            bench.api.put(PODS, pod(&name, "Never", &["a"]));
+            bench.until(&name, "the pod is ready", is_ready).await;
+            bench.runtime.exit("a", 0);
+            bench.until(&name, "the pod has ended", |pod| pod["status"]["phase"] == "Succeeded").await;
+        }
+        let [of_node, of_pods] = bench.runtime.lists();
+        // Five belong to the start of the agent, and one to each period, however slow the machine is.
+        assert!(of_node <= 5 + began.elapsed().as_secs() / 30, "{of_node}");
+        assert!(of_pods <= 8 * COUNT, "{of_pods}");
+        agent.stop().await;
+    });
+}
