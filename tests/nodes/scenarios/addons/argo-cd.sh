@@ -17,27 +17,7 @@ if [ -n "${PROJECTS:-}" ]; then
 else
     cp "$HERE/addons/argo-cd-packaged.yaml" install/all.yaml
 fi
-for image in argocd git; do
-    with_shell $image
-    install -D -t $image/usr/bin /usr/bin/git
-    with_libraries $image /usr/bin/git
-done
-install -D -t git/usr/lib/git-core /usr/lib/git-core/git-daemon
-load_image example.com/git:1 git
-install -D -t argocd/usr/local/bin "$CACHE/argocd-cli/bin/argocd"
-for name in server repo-server application-controller applicationset-controller notifications; do
-    ln -s argocd argocd/usr/local/bin/argocd-$name
-done
-echo 'argocd:x:999:999::/home/argocd:/bin/sh' >>argocd/etc/passwd
-mkdir -p argocd/home/argocd argocd/app/config/{ssh,tls}
-# The image has no GnuPG. By default, the controller lists everything again every ten minutes, which would hide a broken watch,
-# and triples its delay after each healing.
-load_image "$(image_in install/all.yaml argocd)" argocd --user 999 --workdir /home/argocd --env ARGOCD_GPG_ENABLED=false \
-    --env GRPC_ENABLE_TXT_SERVICE_CONFIG=false --env ARGOCD_CLUSTER_CACHE_WATCH_RESYNC_DURATION=0s \
-    --env ARGOCD_APPLICATION_CONTROLLER_SELF_HEAL_BACKOFF_FACTOR=1
-install -D /usr/bin/redis-check-rdb redis/bin/redis-server
-with_libraries redis /usr/bin/redis-check-rdb
-load_image "$(image_in install/all.yaml redis)" redis --entrypoint redis-server
+load_argo_cd_images install/all.yaml
 
 step installation
 # The controller outlives the loss of the server with its cache, and reaches the repository server across nodes.

@@ -8,6 +8,9 @@ PATIENCE=300
 # shellcheck disable=SC2034
 VALUES=$REPOSITORY/examples/addons
 
+# shellcheck source=tests/nodes/scenarios/addons/installation.sh
+. "$HERE/addons/installation.sh"
+
 helm() { HELM_CACHE_HOME=$FOLDER/helm HELM_CONFIG_HOME=$FOLDER/helm "$CACHE/clients/helm-4" "$@"; }
 
 # step TEXT: says how far a script has come, and when.
@@ -32,9 +35,10 @@ with_libraries() {
 # load_image NAME FOLDER [OPTION…]: gives all nodes the folder as an image, and deletes it. The options are those of mkimage.py.
 load_image() {
     python3 "$REPOSITORY/examples/images/mkimage.py" image.tar "$1" "$2" --level 0 "${@:3}" >/dev/null
-    cluster image load image.tar
+    import_image image.tar
     rm -r image.tar "$2"
 }
+import_image() { cluster image load "$1"; }
 
 # image_in FILE NAME: prints the first image of the manifests whose repository ends with the name.
 image_in() { grep -m 1 -oE "[a-z0-9.]+/([a-z0-9._-]+/)*$2:[A-Za-z0-9._-]+" "$1"; }

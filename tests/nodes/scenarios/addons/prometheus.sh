@@ -39,20 +39,6 @@ ask() { python3 -B "$HERE/addons/prometheus.py" "$@"; }
 only() { "${@:2}" | sed -En "/^($1)( |\$)/p"; }
 except() { "${@:2}" | sed -E "/^($1)( |\$)/d"; }
 
-load_packaged_images() {
-    local part templates=usr/share/prometheus/alertmanager
-    for part in prometheus{,-alertmanager,-node-exporter}; do
-        install -D "$CACHE/prometheus/usr/bin/$part" "$part/bin/main"
-        with_libraries "$part" "$part/bin/main"
-    done
-    # Debian's builds read their templates and text files from the disk, and ask systemd unless they are told not to.
-    install -D -m 644 -t prometheus-alertmanager/$templates "$CACHE/prometheus/$templates"/*.tmpl
-    mkdir -p prometheus-node-exporter/var/lib/prometheus/node-exporter
-    load_image quay.io/prometheus/prometheus:v2.53.3 prometheus --entrypoint /bin/main
-    load_image quay.io/prometheus/alertmanager:v0.28.1 prometheus-alertmanager --entrypoint /bin/main
-    load_image quay.io/prometheus/node-exporter:v1.9.0 prometheus-node-exporter --entrypoint /bin/main,--no-collector.systemd
-}
-
 install_packaged() {
     kubectl create configmap kontiki-alerts -n monitoring --from-file exported/kontiki-alerts.yaml >/dev/null
     kubectl apply -n monitoring -f "$HERE/addons/prometheus-packaged.yaml" >/dev/null
@@ -126,7 +112,7 @@ unexpectedly_empty() {
 step 'installing'
 kubectl create namespace monitoring >/dev/null
 "$KONTIKI" monitoring export exported >/dev/null
-load_packaged_images
+load_prometheus_images
 if [ -n "${PROJECTS:-}" ]; then install_chart; else install_packaged; fi
 create_workloads
 

@@ -19,41 +19,6 @@ start_again() {
     "$KONTIKI" local start "${FOLDER##*/}" --timeout "$PATIENCE" "$@" >/dev/null
 }
 
-install_traefik() {
-    install -D "$CACHE/traefik/bin/traefik" traefik/traefik
-    # The program needs the loader, but ldd does not list it for a program without libraries.
-    with_libraries traefik /bin/true
-    kubectl create namespace traefik >/dev/null
-    if [ -n "${PROJECTS:-}" ]; then
-        local chart=(traefik "$PROJECTS/charts/traefik" -n traefik --set global.checkNewVersion=false)
-        helm template "${chart[@]}" >traefik.yaml
-        load_image "$(image_in traefik.yaml traefik)" traefik --entrypoint /traefik
-        helm install "${chart[@]}" >/dev/null
-        return
-    fi
-    load_image traefik:packaged traefik --entrypoint /traefik
-    local kind plural
-    for kind in IngressRoute{,TCP,UDP} Middleware{,TCP} ServersTransport{,TCP} TLSOption TLSStore TraefikService; do
-        plural=${kind,,}s
-        apply apiextensions.k8s.io/v1 CustomResourceDefinition "$plural.traefik.io" "spec: {group: traefik.io,
-            names: {kind: $kind, plural: $plural}, scope: Namespaced, versions: [{name: v1alpha1, served: true, storage: true,
-            schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}"
-    done
-    kubectl apply -n traefik -f "$HERE/addons/traefik-packaged.yaml" >/dev/null
-}
-
-install_metallb() {
-    local part chart=(metallb "$PROJECTS/charts/metallb" -n metallb-system --set frrk8s.enabled=false)
-    helm template "${chart[@]}" >metallb.yaml
-    for part in controller speaker; do
-        install -D "$PROJECTS/bin/metallb-$part" "$part/$part"
-        load_image "$(image_in metallb.yaml $part)" $part --entrypoint /$part
-    done
-    helm install "${chart[@]}" --create-namespace --wait --timeout "${PATIENCE}s" >/dev/null
-    eventually apply metallb.io/v1beta1 IPAddressPool 'main, namespace: metallb-system' "spec: {addresses: [$POOL]}"
-    apply metallb.io/v1beta1 L2Advertisement 'main, namespace: metallb-system' 'spec: {}'
-}
-
 # ask URL: prints the body and the header of the middleware, as a client outside the cluster gets them at the address ENTRANCE.
 ask() { fetch --connect-to "::$ENTRANCE:" -w '%header{x-through}' "$@"; }
 
@@ -139,7 +104,7 @@ if [ -n "${PROJECTS:-}" ]; then
     shows '' balancers '.status.loadBalancer.ingress}{.status.conditions'
     shows '' holders $OF_DIRECT
     remove -n kube-system configmap load-balancer
-    install_metallb
+    install_metallb $POOL
     namespaces+=(metallb-system)
     answers
     shows '+([a-z])-0 +([a-z])-0' kubectl -n metallb-system get servicel2statuses -o 'jsonpath={.items[*].status.node}'
