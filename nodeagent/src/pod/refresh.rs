@@ -76,11 +76,11 @@ impl Task {
         loop {
             let pod = self.pod();
             let scope = if Instant::now() < all_at { Scope::Generated } else { Scope::All };
-            let is_complete = self.update(&pod, scope, stop).await;
+            let is_complete = Box::pin(self.update(&pod, scope, stop)).await;
             if scope == Scope::All {
                 all_at = Instant::now() + PERIOD;
             }
-            self.read_ahead(&pod).await;
+            Box::pin(self.read_ahead(&pod)).await;
             // A failure is repeated with the next change or period. Each one is an event.
             let token_at = self.shared.objects.token_refresh_at(spec::uid(&pod)).filter(|_| is_complete);
             let wait = token_at.map(|at| std_duration(at.duration_since(Timestamp::now())).max(RETRY));

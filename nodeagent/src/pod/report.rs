@@ -54,7 +54,7 @@ pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::R
             tokio::time::sleep(REPEAT).await;
         }
         let report = reports.borrow_and_update().clone();
-        match request::within(request::LONG, send(&client, &pod, &report)).await {
+        match request::within(request::LONG, Box::pin(send(&client, &pod, &report))).await {
             Ok(SendOutcome::Deleted) => return,
             Ok(SendOutcome::Done) => {
                 sent = report;

@@ -157,6 +157,12 @@ impl Supervisor {
     }
 
     fn on_pod(&mut self, mut pod: Pod) {
+        // Decoding leaves room for four elements, and each of these takes kilobytes.
+        if let Some(spec) = &mut pod.spec {
+            spec.containers.shrink_to_fit();
+            spec.init_containers.iter_mut().for_each(Vec::shrink_to_fit);
+            spec.volumes.iter_mut().for_each(Vec::shrink_to_fit);
+        }
         if spec::annotation(&pod, spec::MIRROR).is_some() {
             self.mirrors.insert(spec::uid(&pod).to_owned(), pod);
             return;

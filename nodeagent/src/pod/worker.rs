@@ -209,7 +209,8 @@ impl Worker {
             }
             let plan = if stale { Plan::default() } else { self.decide() };
             if plan.forgotten && self.round.is_none() {
-                self.finish(plan.actions).await;
+                // Boxed, so that a waiting worker does not hold the memory of all actions.
+                Box::pin(self.finish(plan.actions)).await;
                 return;
             }
             let wake_at = self.begin(plan);

@@ -122,7 +122,7 @@ async fn run(assignment: TaskInputs, hurry: Arc<Notify>) {
         let title = kind.title();
         let attempt = || async {
             let began = Instant::now();
-            (subject.probe(&probe).await, began.elapsed())
+            (Box::pin(subject.probe(&probe)).await, began.elapsed())
         };
         let (answer, took) = pauses.outside(spec::uid(&pod), attempt).await;
         results.count(&answer, took);

@@ -9,10 +9,13 @@ use values::mountinfo;
 
 /// Only a devtmpfs gets the files of new devices. A container has those that existed when it started, or none.
 pub(super) fn next_has_a_file() -> bool {
-    let table = fs::read(mountinfo::PATH).unwrap_or_default();
-    mountinfo::containing(&table, Path::new("/dev/loop-control"))
-        .is_some_and(|mount| mount.kind == "devtmpfs")
-        || Path::new(&format!("/dev/loop{}", next(&known()))).exists()
+    // The table grows with the pods of the node, so it is read last.
+    let is_devtmpfs = || {
+        let table = fs::read(mountinfo::PATH).unwrap_or_default();
+        mountinfo::containing(&table, Path::new("/dev/loop-control"))
+            .is_some_and(|mount| mount.kind == "devtmpfs")
+    };
+    Path::new(&format!("/dev/loop{}", next(&known()))).exists() || is_devtmpfs()
 }
 
 /// The number of each loop device, and whether it has a file attached.
