@@ -162,6 +162,8 @@ STAGES = (
             Part('long-vm', "the long story, and upstream's tests of sig-network from the folder UPSTREAM"),
             Part('vm-disks', 'late and absent disks, a snapshot and a power cut, on Debian 12 and on 13 with SELinux'),
             Part('nfs', 'a shared volume whose server goes away; with PROJECTS also through csi-driver-nfs'),
+            Part('calico', 'pods, Services and policies with Calico from the folder PROJECTS'),
+            Part('longhorn', 'a replicated volume that follows its pod, with Longhorn from the folder PROJECTS'),
             Part('arm64', 'the program for arm64 under an emulator'),
         ),
         files=('tests/vm/', 'packaging/', 'netproxy/src/kernel', 'netproxy/tests/packets/', 'nodeagent/tests/rig/'),

@@ -21,8 +21,8 @@ end() {
 }
 
 report() {
-    timeout 60 kubectl get nodes,pods,services,endpointslices -o wide
-    timeout 60 kubectl get events --field-selector type=Warning | tail -20
+    timeout 60 kubectl get nodes,pods,services,endpointslices --all-namespaces -o wide
+    timeout 60 kubectl get events --all-namespaces --field-selector type=Warning | tail -20
     for host in one two; do
         echo "--- host $host"
         on $host systemctl --failed --no-legend --no-pager
@@ -73,18 +73,43 @@ is_unprepared() {
 # install_hosts SERVER-FLAGS COMMON-FLAGS
 # shellcheck disable=SC2086
 install_hosts() {
+    install_server $1 $2
+    install_agent $2
+}
+
+install_server() {
     step "the server is installed from the package"
     dpkg --install /story/kontiki.deb >/dev/null
-    plainly kontiki install server $1 $2
+    plainly kontiki install server "$@"
+}
+
+install_agent() {
     step "a second host joins"
     # With one file for both hosts, the emulator translates the program once.
     ln /usr/bin/kontiki /var/lib/machines/two/usr/bin/
     cp /var/lib/kontiki/server/agent-token /story/token
-    plainly on two kontiki install agent --join https://10.0.0.11:6443 --token-file /story/token $2
+    plainly on two kontiki install agent --join https://10.0.0.11:6443 --token-file /story/token "$@"
     uses ipvs
 }
 
 uses() { for host in one two; do shows "$1" get $host 127.0.0.1:10249/proxyMode; done; }
+
+restart_kontiki() {
+    step "Kontiki restarts on both hosts"
+    for host in two one; do
+        plainly on $host timeout 200 systemctl restart kontiki
+        ! on $host journalctl --unit kontiki --grep 'timed out. Killing|left-over process' --quiet | grep . || fail "unclean stop"
+    done
+    shows ok kubectl get --raw /readyz
+}
+
+# has_no_restarts NAMESPACE
+has_no_restarts() {
+    counts=$(kubectl get pods -n "$1" -o 'jsonpath={.items[*].status.containerStatuses[*].restartCount}')
+    case $counts in '' | *[1-9]*) fail "restarts in $1: $counts" ;; esac
+}
+
+create() { kubectl create --validate=false -f - >/dev/null; }
 
 import() {
     socket=/run/kontiki-containerd/containerd.sock
@@ -144,7 +169,7 @@ outside_connects() {
 
 # The pod `right` admits the pod `left` only.
 isolate() {
-    kubectl create --validate=false -f - >/dev/null <<END
+    create <<END
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: right}

@@ -8,8 +8,7 @@
 SERVER=10.0.0.1 EXPORT=/srv/export
 PATIENCE=200 PAUSE=5
 
-has_driver() { [ -e driver.yaml ]; }
-create() { kubectl create --validate=false -f - >/dev/null; }
+has_driver() { [ -e add-on.yaml ]; }
 # Through `kubectl proxy`, because each start of kubectl takes seconds in the emulator.
 api() { busybox timeout 10 busybox wget -q -O- "http://127.0.0.1:8001/api/v1/$1" 2>&1 || echo "no answer"; }
 inside() { name=$1 && shift && timeout 30 kubectl exec "$name" -- sh -c "$*"; }
@@ -83,7 +82,7 @@ start_server() {
 
 install_driver() {
     step "csi-driver-nfs starts"
-    create <driver.yaml
+    create <add-on.yaml
     kubectl patch -n kube-system deployment csi-nfs-controller >/dev/null --patch \
         '{"spec": {"replicas": 1, "template": {"spec": {"containers": [{"name": "csi-resizer", "$patch": "delete"}]}}}}'
     shows 'nfs.csi.k8s.io nfs.csi.k8s.io' field csinodes '.items[*].spec.drivers[*].name'
@@ -200,15 +199,6 @@ threads_stay_few() {
     [ "$after_one" -lt $((before_one + 10)) ] && [ "$after_two" -lt $((before_two + 10)) ] || fail "threads pile up"
 }
 
-restart_nodes() {
-    step "Kontiki restarts on both hosts"
-    for host in two one; do
-        plainly on $host timeout 200 systemctl restart kontiki
-        ! on $host journalctl --unit kontiki --grep 'timed out. Killing|left-over process' --quiet | grep . || fail "unclean stop"
-    done
-    shows ok kubectl get --raw /readyz
-}
-
 server_returns() {
     step "the server returns"
     PATIENCE=0 shows 'false false false false' readiness late late-inline part-one part-two
@@ -252,7 +242,7 @@ lose_server
 step "other pods start and stop, and the nodes answer"
 nodes_work first
 threads_stay_few
-restart_nodes
+restart_kontiki
 nodes_work second
 server_returns
 nothing_remains
