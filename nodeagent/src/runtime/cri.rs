@@ -7,7 +7,6 @@
 //! Upstream: `k8s.io/cri-client/pkg`.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -48,7 +47,6 @@ pub struct Cri {
 struct Events {
     changed: Notify,
     ends: Ends,
-    is_subscribed: AtomicBool,
     /// The name of the pause image. containerd reads it at its start, so it holds as long as the subscription.
     pause_image: Mutex<Option<Option<String>>>,
 }
@@ -76,7 +74,7 @@ async fn listen(channel: Channel, events: Arc<Events>) {
     repeat(&events, || subscribe(channel.clone(), &events)).await;
 }
 
-/// Subscribes again after each end of a subscription, also after a panic. The caller polls meanwhile.
+/// Subscribes again after each end of a subscription, also after a panic. Each end makes the caller list.
 async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(events: &Events, subscribe: impl Fn() -> F) {
     let mut panics = 0_u32;
     loop {
@@ -85,7 +83,6 @@ async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(events: &Events, 
         if let Some(Err(error)) = ended {
             tracing::debug!(%error, "no event stream from containerd, polling");
         }
-        events.is_subscribed.store(false, Ordering::Relaxed);
         *events.pause_image.lock().unwrap_or_else(PoisonError::into_inner) = None;
         // Events between two subscriptions are lost, so the caller has to look.
         events.changed.notify_one();
@@ -93,14 +90,13 @@ async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(events: &Events, 
     }
 }
 
-/// Receives events until the stream ends.
+/// Receives events until the stream ends. containerd answers only with the first event, so silence counts as a subscription.
 async fn subscribe(channel: Channel, events: &Events) -> Result<(), tonic::Status> {
     let filters =
         ["exit", "delete"].map(|what| format!("topic==\"/tasks/{what}\",namespace=={NAMESPACE}")).to_vec();
     let request = SubscribeRequest { filters }.encode_to_vec();
     let method = "/containerd.services.events.v1.Events/Subscribe";
     let mut stream = grpc::server_streaming(channel, method, request).await?;
-    events.is_subscribed.store(true, Ordering::Relaxed);
     while let Some(envelope) = stream.message().await? {
         if ended_id(&grpc::decode(envelope)?).is_some_and(|id| !events.ends.push(id)) {
             events.changed.notify_one();
@@ -459,25 +455,28 @@ impl Runtime for Cri {
     }
 
     fn changed(&self) -> std::pin::Pin<Box<dyn Future<Output = ()> + Send + '_>> {
-        Box::pin(async move {
-            let is_subscribed = self.events.is_subscribed.load(Ordering::Relaxed);
-            tokio::select! {
-                () = self.events.changed.notified() => {}
-                () = tokio::time::sleep(POLL), if !is_subscribed => {}
-            }
-        })
+        Box::pin(self.events.changed.notified())
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_runtime_is_polled_after_a_panic_until_the_next_subscription() {
-    let (events, found) = (Events::default(), std::sync::Mutex::new(Vec::new()));
+async fn each_failed_subscription_causes_one_list_and_a_silent_one_none() {
+    let (events, attempts, mut lists) = (Events::default(), std::cell::Cell::new(0), 0);
     let repeating = repeat(&events, || async {
-        found.lock().unwrap().push(events.is_subscribed.swap(true, Ordering::Relaxed));
-        let count = found.lock().unwrap().len();
-        assert!(count > 2, "an injected fault");
-        std::future::pending().await
+        match attempts.replace(attempts.get() + 1) {
+            0 | 1 => panic!("an injected fault"),
+            2 => Err(tonic::Status::unimplemented("")),
+            _ => std::future::pending().await,
+        }
     });
-    tokio::time::timeout(30 * POLL, repeating).await.expect_err("it never ends");
-    assert_eq!(*found.lock().unwrap(), [false; 3]);
+    let listing = async {
+        while tokio::time::timeout(30 * POLL, events.changed.notified()).await.is_ok() {
+            lists += 1;
+        }
+    };
+    tokio::select! {
+        () = repeating => unreachable!("it never ends"),
+        () = listing => {}
+    }
+    assert_eq!((attempts.get(), lists), (4, 3));
 }
