@@ -4,13 +4,14 @@
 //! prune has marked it and no snapshot has come to use it since.
 
 use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::ids;
 use jiff::{SignedDuration, Span};
 use rustic_core::repofile::{Chunker, ConfigFile, SnapshotId};
-use rustic_core::{CheckOptions, Id, KeyOptions, LimitOption, PruneOptions, ReadSubsetOption};
+use rustic_core::{CheckOptions, CheckResults, Id, KeyOptions, LimitOption, PruneOptions, ReadSubsetOption};
 
 use super::BLOB_BYTES;
 use super::backend::{Backend, describe, one_line};
@@ -136,7 +137,14 @@ fn check(backend: &Arc<Backend>, Share { number, of }: Share) -> Result<()> {
     assert!(number < of, "rustic would read no pack");
     let options =
         CheckOptions::default().read_data(true).read_data_subset(ReadSubsetOption::IdSubSet((number, of)));
-    let results = backend.explain("verify the repository", repository.check(options))?;
+    let run = |options| verdict(&backend.explain("verify the repository", repository.check(options))?);
+    // Before it reads the data, rustic gives the threads that load trees 100 ms to end, and then panics. They take longer on a busy
+    // host, or if one has met a damaged tree while another waits for a slow store. A check without data does not wait for them.
+    catch_unwind(AssertUnwindSafe(|| run(options)))
+        .unwrap_or_else(|_| run(options.read_data(false)).and_then(|()| run(options)))
+}
+
+fn verdict(results: &CheckResults) -> Result<()> {
     if results.is_ok().is_ok() {
         return Ok(());
     }

@@ -190,6 +190,27 @@ fn a_prune_keeps_what_a_backup_has_come_to_use_meanwhile() {
     assert_eq!(site.restore(&second).unwrap(), expected);
 }
 
+/// rustic panicked if a tree was damaged while the tree of another snapshot was still on its way.
+#[test]
+fn verify_names_the_damage_in_a_slow_store() {
+    let (site, ..) = with_two_backups();
+    // The packs of data are larger.
+    let mut trees = site.repository.files();
+    trees.retain(|path, content| path.starts_with("data") && content.len() < 10_000);
+    assert_eq!(trees.len(), 2);
+    for (path, content) in &trees {
+        site.repository.put(path, vec![0; content.len()].into()).unwrap();
+    }
+    site.repository.on_call(move |_, path| {
+        if trees.contains_key(path) {
+            std::thread::sleep(Duration::from_millis(400));
+        }
+        Ok(())
+    });
+    let result = maintain(&site.repository, Task::Verify(Share::ALL));
+    assert!(matches!(result, Err(Error::Damaged(_))), "{result:?}");
+}
+
 #[test]
 fn verify_finds_a_flipped_byte_or_a_loss_in_any_file() {
     let (site, ..) = with_two_backups();
