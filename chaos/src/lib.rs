@@ -18,7 +18,6 @@ pub mod bugs;
 pub mod check;
 pub mod client;
 pub mod cluster;
-#[cfg(feature = "cluster")]
 pub mod commands;
 pub mod computer;
 pub mod disk;
@@ -26,7 +25,6 @@ pub mod forgery;
 pub mod nemesis;
 pub mod network;
 pub mod plan;
-#[cfg(feature = "cluster")]
 pub mod plane;
 pub mod seed;
 pub mod sim;

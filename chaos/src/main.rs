@@ -34,7 +34,6 @@ enum Verb {
         #[arg(long, value_enum)]
         bug: Option<Bug>,
     },
-    #[cfg(feature = "cluster")]
     #[command(flatten)]
     Cluster(chaos::commands::Command),
 }
@@ -42,7 +41,6 @@ enum Verb {
 fn main() -> ExitCode {
     match Arguments::parse().verb {
         Verb::Sim { seeds, bug } => simulate(seeds, bug),
-        #[cfg(feature = "cluster")]
         Verb::Cluster(command) => match command.run() {
             Ok(holds) => ExitCode::from(u8::from(!holds)),
             Err(error) => {
@@ -84,9 +82,7 @@ fn report(run: &Run, trace: bool) -> String {
     let mut text = trace::render(shown);
     if !run.passed() {
         let seed = run.seed;
-        text += &format!(
-            "seed {seed} failed; again with: cargo run -p chaos --no-default-features -F program --profile sim -- sim --seeds {seed}..{seed} --trace\n"
-        );
+        text += &format!("seed {seed} failed; again with: chaos sim --seeds {seed}..{seed} --trace\n");
         run.violations.iter().for_each(|violation| text += &format!("  {violation}\n"));
     }
     text

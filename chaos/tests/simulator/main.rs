@@ -1,4 +1,4 @@
-//! The simulator's own tests. They are one program, because each program of the profile `sim` takes a minute to link.
+//! The simulator's own tests.
 
 mod broken;
 mod distant;

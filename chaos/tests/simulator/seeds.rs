@@ -34,7 +34,7 @@ fn further_seeds_pass() {
     sim::run_all(*wanted.start().max(&(SEEDS.end() + 1))..=*wanted.end(), None, None, |run| {
         failed.extend(run.violations.first().map(|first| format!("seed {}: {first}", run.seed)));
     });
-    let again = "cargo run -p chaos --no-default-features -F program --profile sim -- sim --trace --seeds";
+    let again = "chaos sim --trace --seeds";
     assert!(failed.is_empty(), "{}\nto see a run: {again} SEED..SEED", failed.join("\n"));
 }
 
