@@ -11,7 +11,6 @@
 
 mod index;
 
-use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -290,10 +289,10 @@ impl Store {
     }
 
     fn replace(&self, objects: Vec<Arc<dyn Object>>, unreadable: Unreadable, position: u64) {
-        let mut incoming: BTreeMap<Key, Arc<dyn Object>> =
-            objects.into_iter().map(|object| (object.key(), object)).collect();
+        let mut incoming = Vec::from_iter(objects.into_iter().map(|object| (object.key(), object)));
+        incoming.sort_by(|(one, _), (other, _)| one.cmp(other));
         let is_deleted = |old: &&Slot| {
-            !incoming.contains_key(old.key())
+            incoming.binary_search_by(|(key, _)| key.cmp(old.key())).is_err()
                 && unreadable.get(old.key()).is_none_or(|uid| uid != old.object().uid())
         };
         let deleted: Vec<Key> =
@@ -302,7 +301,7 @@ impl Store {
             self.remove(&key, 0);
         }
         self.write().unreadable.extend(unreadable.clone());
-        while let Some((key, object)) = incoming.pop_first() {
+        for (key, object) in incoming {
             self.put(&key, object);
         }
         self.write().unreadable = unreadable;

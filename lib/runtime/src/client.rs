@@ -171,7 +171,10 @@ impl Client {
         object_path: ObjectPath<'_>,
         object: &Value,
     ) -> ResponseFuture<'_, ()> {
-        self.done(write("POST", resource, object_path, object))
+        // For a whole event, the server would convert it from the stored version and keep the result in its cache.
+        let (namespace, name, subresource) = object_path;
+        let accept = subresource.is_empty().then_some(METADATA_ONLY);
+        self.done(request("POST", resource.path(namespace, name, subresource), accept, encode(object)))
     }
 
     /// Creates an object or a review and returns it as the server answers it.

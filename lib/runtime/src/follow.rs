@@ -81,7 +81,7 @@ impl Source {
         Source { labels: selector.to_owned(), ..self }
     }
 
-    /// Keeps `metadata.managedFields`, which a server in this process otherwise leaves out.
+    /// Keeps `metadata.managedFields`, which are otherwise left out.
     pub fn with_managed_fields(self) -> Source {
         Source { needs_managed_fields: true, ..self }
     }
@@ -123,7 +123,7 @@ pub(crate) enum Update {
 /// Follows a collection for as long as the stream is polled. No change is lost when the caller stops waiting
 /// in between.
 pub(crate) fn follow(client: Client, source: Source, decode: Decode) -> BoxStream<'static, Update> {
-    let decoder = Decoder { source, decode, reported: Unreadable::new() };
+    let decoder = Decoder { source, decode, is_lean: false, reported: Unreadable::new() };
     // Boxed, because the stream moves it in each step.
     let follower = Box::new(Follower { client, decoder, from: None, watch: None, pause: BACKOFF_MIN });
     futures::stream::unfold(follower, |mut follower| async move {
@@ -151,6 +151,8 @@ struct Watch {
 struct Decoder {
     source: Source,
     decode: Decode,
+    /// Whether the server sends the [lean form](api_objects::lean).
+    is_lean: bool,
     /// The objects that were logged as unreadable and have not been readable since.
     reported: Unreadable,
 }
@@ -248,7 +250,8 @@ impl Follower {
         };
         let response = self.client.send(self.decoder.source.request(&[], METADATA_ONLY_LIST)).await?;
         let mut listed = Listed::default();
-        let from = if response.headers().contains_key(api_objects::lean::HEADER) {
+        self.decoder.is_lean = response.headers().contains_key(api_objects::lean::HEADER);
+        let from = if self.decoder.is_lean {
             self.decoder.list_of_lines(response.into_body(), &mut listed).await?
         } else {
             self.decoder.list(response.into_body(), &mut listed).await?
@@ -360,6 +363,10 @@ impl Decoder {
 
     /// An object whose decoder panics counts as unreadable.
     fn decode(&self, text: &str) -> Result<Arc<dyn Object>, serde_json::Error> {
+        // In the types of `k8s-openapi`, the managed fields of a pod take more memory than the rest of it.
+        let is_wanted_whole = self.is_lean || self.source.needs_managed_fields;
+        let shorter = if is_wanted_whole { None } else { json::without_managed_fields(text) };
+        let text = shorter.as_deref().unwrap_or(text);
         let decoded =
             panics::contain("decoder", &self.source.resource.plural, || match &self.source.versions {
                 Some(versions) => versions.decode(text, self.decode),
@@ -387,5 +394,19 @@ impl Decoder {
             error: error.to_string(),
         });
         Ok(metadata)
+    }
+}
+
+#[test]
+fn managed_fields_from_the_network_are_decoded_only_on_request() {
+    type Map = crate::Typed<k8s_openapi::api::core::v1::ConfigMap>;
+    let text = r#"{"metadata":{"managedFields":[{"manager":"]"}],"name":"a"},"data":{"managedFields":"b"}}"#;
+    let all = Source::all(&Resource::namespaced("", "v1", "configmaps", "ConfigMap"));
+    for (source, is_kept) in [(all.clone(), false), (all.with_managed_fields(), true)] {
+        let decode = crate::object::decode::<Map>;
+        let decoder = Decoder { source, decode, is_lean: false, reported: Unreadable::new() };
+        let map = crate::object::typed::<Map>(decoder.decode(text).unwrap());
+        assert_eq!(map.metadata.managed_fields.is_some(), is_kept);
+        assert_eq!((map.key().name.as_str(), map.data.as_ref().map(BTreeMap::len)), ("a", Some(1)));
     }
 }

@@ -118,7 +118,7 @@ pub(crate) fn from_field<'a>(text: &'a str, path: &[&str]) -> Option<&'a str> {
 }
 
 /// Replaces their value by `null`. `None` if the object has none.
-fn without_managed_fields(text: &str) -> Option<String> {
+pub(crate) fn without_managed_fields(text: &str) -> Option<String> {
     let rest = from_field(text, &["metadata", "managedFields"])?;
     let (_, length) = first::<IgnoredAny>(rest).ok()?;
     Some(format!("{}null{}", &text[..text.len() - rest.len()], &rest[length..]))

@@ -6,7 +6,7 @@
 #![expect(clippy::mutable_key_type, reason = "slots are ordered by their keys, which never change")]
 
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher as _, Hash, Hasher};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
@@ -31,8 +31,9 @@ pub(super) struct Objects {
 #[derive(Clone)]
 pub(super) struct Slot(Arc<(Key, Mutex<Arc<dyn Object>>)>);
 
+/// Nothing iterates over the terms.
 #[derive(Default)]
-struct Postings<T>(BTreeMap<T, BTreeSet<Slot>>);
+struct Postings<T>(HashMap<T, BTreeSet<Slot>, foldhash::fast::RandomState>);
 
 impl Objects {
     pub(super) fn all(&self) -> &BTreeSet<Slot> {
@@ -168,8 +169,8 @@ impl Postings<u64> {
     }
 }
 
-impl<T: Ord> Postings<T> {
-    fn get<Q: Ord + ?Sized>(&self, term: &Q) -> &BTreeSet<Slot>
+impl<T: Hash + Eq> Postings<T> {
+    fn get<Q: Hash + Eq + ?Sized>(&self, term: &Q) -> &BTreeSet<Slot>
     where
         T: Borrow<Q>,
     {
@@ -184,6 +185,9 @@ impl<T: Ord> Postings<T> {
     fn remove(&mut self, term: &T, key: &Key) {
         if self.0.get_mut(term).is_some_and(|slots| slots.remove(key) && slots.is_empty()) {
             self.0.remove(term);
+            if self.0.len() < self.0.capacity() / 8 {
+                self.0.shrink_to(2 * self.0.len());
+            }
         }
     }
 }
