@@ -7,11 +7,14 @@ use std::cell::Cell;
 
 /// A thread reads the clock after so many allocations. One of sled makes only a few in a minute.
 const ALLOCATIONS: u8 = 8;
+/// A thread that has read it so often in one interval is busy, and reads it as rarely as possible for the rest.
+const READINGS_OF_BUSY: u16 = 10_000;
 const INTERVAL_SECONDS: libc::time_t = 10;
 
 // Without destructors, so they allocate nothing and last until the thread has ended.
 thread_local! {
     static LEFT: Cell<u8> = const { Cell::new(0) };
+    static READINGS: Cell<u16> = const { Cell::new(0) };
     static DUE: Cell<Option<libc::time_t>> = const { Cell::new(None) };
 }
 
@@ -31,13 +34,15 @@ pub(crate) fn count() {
 
 #[cold]
 fn collect_if_due() {
-    LEFT.set(ALLOCATIONS);
+    READINGS.set(READINGS.get().saturating_add(1));
+    LEFT.set(if READINGS.get() < READINGS_OF_BUSY { ALLOCATIONS } else { u8::MAX });
     let now = seconds();
     match DUE.get() {
         Some(due) if now < due => return,
         Some(_) => mi_collect(true),
         None => {}
     }
+    READINGS.set(0);
     DUE.set(Some(now + INTERVAL_SECONDS));
 }
 
