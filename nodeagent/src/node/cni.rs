@@ -46,6 +46,8 @@ impl Network<'_> {
         if self.mtu.is_none() {
             tree::remove(&mut plugins[bridge], "mtu");
         }
+        // Most pods need neither of the next two, and each takes 2 % of a start. But the runtime reloads the file at a time of its
+        // own, so with entries that are added on demand, a pod could start without its host port or its limit.
         let portmap = json!({ "type": "portmap", "capabilities": { "portMappings": true }, "snat": true });
         let portmap = place(&mut plugins, bridge + 1, &portmap);
         // An entry with other keys is an administrator's, and two entries would compete for the device of a pod.

@@ -13,8 +13,9 @@ use kube::client::Body;
 
 use crate::servers::{Servers, Stream};
 
-/// Connections without a request that are kept. Each watch has a connection of its own.
-const IDLE_MAX: usize = 4;
+/// Connections without a request that are kept. Each watch has a connection of its own. When many pods change at once, each further
+/// request needs a TLS handshake. The newest connection is used first, so the others end after 90 seconds.
+const IDLE_MAX: usize = 32;
 
 /// Returns a client with the certificate of `servers`, or with a token.
 pub(crate) fn client(servers: &Arc<Servers>, user_agent: &'static str, token: Option<&str>) -> kube::Client {

@@ -83,7 +83,8 @@ fn quoted(path: &Path, end: &str) -> json_tree::Value {
 /// The file config.toml.
 impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // NRI and the streams get addresses that another containerd on this host does not use.
+        // NRI and the streams get addresses that another containerd on this host does not use. Without the internal
+        // loopback, which 1.6 lacks, a plugin runs at the start and the end of each pod only to bring `lo` up and down.
         write!(
             f,
             r#"version = 2
@@ -111,6 +112,7 @@ config_path = "/etc/containerd/certs.d"
 bin_dir = {plugins}
 conf_dir = {networks}
 max_conf_num = 1
+use_internal_loopback = true
 [{CRI}.containerd]
 snapshotter = "overlayfs"
 default_runtime_name = "runc"
