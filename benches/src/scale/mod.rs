@@ -12,7 +12,7 @@ use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use serde_json::json;
@@ -26,6 +26,10 @@ use crate::client::{Call, Target};
 use crate::kubeconfig::{self, Access};
 use crate::objects;
 
+/// What the nodes cost without any pod, mostly by renewing their Leases. It is part of each other measurement.
+const IDLE: &str = "idle nodes: CPU-ms per second";
+/// Two renewals of each Lease.
+const IDLE_TIME: Duration = Duration::from_secs(20);
 const STORE: &str = "/kontiki/v1/store";
 const CONTROLLER_METRICS: &str = "/metrics?component=kube-controller-manager";
 
@@ -132,8 +136,15 @@ async fn play(servers: &mut Servers, count: usize, load: Load) -> Result<Figures
         start(servers, host).await?;
         anonymous.push(servers.targets(host)?.1);
     }
+    let has_many_nodes = load.nodes >= 100;
     let mut cluster = Cluster::start(servers.targets(0)?.0, anonymous.into(), load).await?;
     let (pids, stored) = (servers.pids(), stored_kb(&cluster).await?);
+    if has_many_nodes {
+        let meter = Meter::start(&pids)?;
+        tokio::time::sleep(IDLE_TIME).await;
+        let used = meter.read()?;
+        figures.add(IDLE, used.cpu_ms / used.wall.as_secs_f64());
+    }
     measure(&cluster, &pids, "deployment", cluster.deploy(), &mut figures).await?;
     figures
         .add("deployment: stored kB per pod", (stored_kb(&cluster).await? - stored) / real(cluster.pods()));
