@@ -55,7 +55,10 @@ fn write_descriptions(types: &Path, table: &Path) -> Result<(), Box<dyn Error>> 
     let mut encoder = GzEncoder::new(fs::File::create(table)?, Compression::best());
     encoder.write_all(b"schema\tfield\tdescription\n")?;
     for name in names {
-        let Some(descriptions) = schemas.get(name) else {
+        // See generate/promoted.py.
+        let of_beta =
+            || [".v1beta2.", ".v1beta1."].iter().find_map(|beta| schemas.get(&name.replace(".v1.", beta)));
+        let Some(descriptions) = schemas.get(name).or_else(of_beta) else {
             // The crate has one type without a schema for all lists.
             if name.ends_with("List") {
                 continue;

@@ -62,7 +62,7 @@ def sections(release: Release) -> list[Section]:
     rows, gates = tables.generate(release), feature_gates(release)
     served = {f'{group}/{version}': 'Kontiki serves it' for group, version in tables.PREVIEW_VERSIONS}
     result = [
-        Section('API versions', 'PREVIEW_VERSIONS in proto/k8s/generate/tables.py, apiserver/kinds/src/gates.rs',
+        Section('API versions', 'PREVIEW_VERSIONS in proto/k8s/generate/tables.py, apiserver/kinds/src/gates',
                 {f'{group}/{version}': set() for group, version in tables.group_versions(release)}, served),
         Section('Kinds', 'apiserver/kinds, tests/upstream/fields/bases', kinds(rows['resources.tsv'])),
         Section('Types', 'the kinds that contain them', types(rows['openapi-fields.tsv'])),

@@ -11,14 +11,21 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+import promoted
 from gotypes import Field, GoTypes, Map, Named, Pointer, Slice, Type, read_imports, without_comments
 from release import MAIN_MODULE, Release, SourceError
 
 Row = tuple[str, ...]
 Schema = dict[str, Any]
 
-# The alpha and beta versions that Kontiki serves behind a feature gate, besides all stable versions.
-PREVIEW_VERSIONS = {('scheduling.k8s.io', 'v1alpha2'), ('storagemigration.k8s.io', 'v1beta1')}
+# The alpha and beta versions that Kontiki serves behind a feature gate, besides all stable versions. Of each, it has
+# the types whose names match.
+PREVIEW_VERSIONS = {
+    ('certificates.k8s.io', 'v1beta1'): 'ClusterTrustBundle|PodCertificateRequest',
+    ('resource.k8s.io', 'v1beta2'): 'DeviceTaint',
+    ('scheduling.k8s.io', 'v1alpha2'): '',
+    ('storagemigration.k8s.io', 'v1beta1'): '',
+}
 
 META = 'k8s.io/apimachinery/pkg/apis/meta/v1'
 # Packages whose registered types are sent as protobuf, but are not resources.
@@ -52,12 +59,18 @@ def generate(release: Release) -> dict[str, list[Row]]:
     schemas, types = read_schemas(release, versions), GoTypes(release)
     kinds = [name for name, schema in schemas.items() if 'x-kubernetes-group-version-kind' in schema]
     packages = {go_name(kind).package for kind in kinds} - {META}
-    return {
+    tables = {
         'resources.tsv': [row for version in versions for row in resource_rows(release, *version)],
         'openapi-fields.tsv': list(schema_rows(schemas, read_enums(release))),
         'proto-fields.tsv': message_rows(types, [*packages, *OTHER_PACKAGES]),
         'go-types.tsv': sorted(go_type_rows(types, schemas)),
     }
+    return {name: promoted.added(name, [row for row in rows if is_wanted(name, row)]) for name, rows in tables.items()}
+
+
+def is_wanted(table: str, row: Row) -> bool:
+    group, version, name = promoted.type_of(table, row)
+    return bool(re.match(PREVIEW_VERSIONS.get((group, version), ''), name))
 
 
 def render(name: str, rows: Iterable[Row]) -> str:

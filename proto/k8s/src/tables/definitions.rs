@@ -88,7 +88,7 @@ mod tests {
             assert_eq!(definition(name).next().map(|row| row.name), Some("-"), "{name}");
             count += 1;
         }
-        assert_eq!(count, 604);
+        assert_eq!(count, 633);
     }
 
     #[test]

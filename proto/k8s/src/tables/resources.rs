@@ -171,6 +171,6 @@ mod tests {
         );
         let nodes = resource("", "v1", "nodes").expect("served");
         assert_eq!((nodes.scope, nodes.qualified()), (Scope::Cluster, "nodes".to_owned()));
-        assert_eq!(resources().iter().map(|r| 1 + r.subresources.len()).sum::<usize>(), 118);
+        assert_eq!(resources().iter().map(|r| 1 + r.subresources.len()).sum::<usize>(), 130);
     }
 }
