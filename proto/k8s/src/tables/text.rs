@@ -24,7 +24,7 @@ fn leading(line: &str, columns: usize) -> &str {
 fn lower_bound(body: &str, before: impl Fn(&str) -> bool) -> usize {
     let (mut low, mut high) = (0, body.len());
     while low < high {
-        let middle = low + (high - low) / 2;
+        let middle = body.floor_char_boundary(low + (high - low) / 2);
         let start = body[low..middle].rfind('\n').map_or(low, |at| low + at + 1);
         let end = body[start..].find('\n').map_or(body.len(), |at| start + at + 1);
         if before(&body[start..end]) {
@@ -50,6 +50,13 @@ mod tests {
         assert_eq!(block(TABLE, "b\t3"), "b\t3");
         for absent in ["", "c", "e", "bb"] {
             assert_eq!(block(TABLE, absent), "", "{absent}");
+        }
+    }
+
+    #[test]
+    fn the_middle_of_a_table_may_be_inside_a_character() {
+        for padding in ["", "x", "xx", "xxxx"] {
+            assert_eq!(block(&format!("header\na\t{padding}——————\nb\tc\n"), "b"), "b\tc");
         }
     }
 }
