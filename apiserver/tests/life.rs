@@ -399,7 +399,7 @@ async fn enable_gates(client: &Local) {
         client.clone().oneshot(request).await.expect("never fails").status()
     };
     let gates = "GenericWorkload=true,GangScheduling=true,StorageVersionMigrator=true";
-    let settings = json!({"metadata": {"name": "kontiki-settings"}, "data": {"feature-gates": gates}});
+    let settings = json!({"metadata": {"name": "kontiki-settings"}, "data": {"feature-gates": gates, "preview": "1.37"}});
     let path = "/api/v1/namespaces/kube-system/configmaps";
     assert_eq!(send(Request::post(path), settings.to_string().into()).await, 201);
     while send(Request::get("/apis/storagemigration.k8s.io/v1beta1"), Body::empty()).await != 200 {

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// The collection of a kind.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,24 +86,19 @@ pub fn created() -> BTreeMap<Collection, Vec<Created>> {
 }
 
 /// An object of each kind that needs a feature gate. The recordings have none.
-pub fn gated() -> [(Collection, Vec<Created>); 3] {
-    let policy = json!({"gang": {"minCount": 2}});
-    let templates = json!({"podGroupTemplates": [{"name": "t", "schedulingPolicy": policy}]});
-    [
-        ("scheduling.k8s.io", "v1alpha2", "podgroups", json!({"schedulingPolicy": policy})),
-        ("scheduling.k8s.io", "v1alpha2", "workloads", templates),
-        (
-            "storagemigration.k8s.io",
-            "v1beta1",
-            "storageversionmigrations",
-            json!({"resource": {"resource": "pods"}}),
-        ),
-    ]
-    .map(|(group, version, plural, spec)| {
-        let body = json!({"metadata": {"name": "gated"}, "spec": spec});
-        let collection = Collection { group: group.into(), version: version.into(), plural: plural.into() };
-        (collection, vec![Created { namespace: "default".into(), body }])
-    })
+pub fn gated() -> impl Iterator<Item = (Collection, Vec<Created>)> {
+    lines(&Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/recorded/gated.jsonl")).into_iter().map(
+        |body| {
+            let text = |name: &str| body[name].as_str().expect("a type");
+            let (group, version) = text("apiVersion").split_once('/').expect("a group");
+            let collection = Collection {
+                group: group.into(),
+                version: version.into(),
+                plural: text("kind").to_lowercase() + "s",
+            };
+            (collection, vec![Created { namespace: "default".into(), body }])
+        },
+    )
 }
 
 fn lines(path: &Path) -> Vec<Value> {

@@ -55,7 +55,7 @@ impl Upstream {
     }
 
     fn start_with(binaries: &Path, tokens: &str, of_manager: &[&str], of_scheduler: &[&str]) -> Result<Self> {
-        let mut upstream = Self::serve_with(binaries, tokens)?;
+        let mut upstream = Self::serve_with(binaries, tokens, &[])?;
         upstream.start_clients(binaries, of_manager, of_scheduler)?;
         // Pods are refused until a controller has created the service account of their namespace.
         upstream.wait_for(upstream.api, "/api/v1/namespaces/default/serviceaccounts/default", b"\"kind\"")?;
@@ -64,10 +64,11 @@ impl Upstream {
 
     /// Starts etcd and the API server, without controllers and scheduler, and waits until the API is ready.
     pub fn serve(binaries: &Path) -> Result<Self> {
-        Self::serve_with(binaries, "")
+        Self::serve_with(binaries, "", &[])
     }
 
-    fn serve_with(binaries: &Path, tokens: &str) -> Result<Self> {
+    /// Like [`Self::serve`], with further lines for the file of tokens and further flags of the API server.
+    pub fn serve_with(binaries: &Path, tokens: &str, flags: &[String]) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let kubeconfig = folder.path().join("kubeconfig");
         let [etcd, peer, api] = free_ports()?;
@@ -75,7 +76,7 @@ impl Upstream {
         upstream.start_etcd(binaries, etcd, peer)?;
         upstream.write_keys(tokens)?;
         let began = Instant::now();
-        upstream.start_api(binaries, etcd, api)?;
+        upstream.start_api(binaries, etcd, api, flags)?;
         upstream.wait_for(api, "/readyz", b"ok")?;
         upstream.ready_after = began.elapsed();
         // The API server has created its certificate and the authority by now.
@@ -145,7 +146,7 @@ impl Upstream {
         Ok(())
     }
 
-    fn start_api(&mut self, binaries: &Path, etcd: u16, port: u16) -> Result<()> {
+    fn start_api(&mut self, binaries: &Path, etcd: u16, port: u16, flags: &[String]) -> Result<()> {
         let arguments = [
             format!("--etcd-servers=http://127.0.0.1:{etcd}"),
             format!("--secure-port={port}"),
@@ -160,7 +161,7 @@ impl Upstream {
             format!("--service-account-key-file={}", self.path("sa.key")),
             format!("--service-account-signing-key-file={}", self.path("sa.key")),
         ];
-        self.spawn(binaries, "kube-apiserver", &arguments)
+        self.spawn(binaries, "kube-apiserver", &[&arguments[..], flags].concat())
     }
 
     fn start_clients(&mut self, binaries: &Path, of_manager: &[&str], of_scheduler: &[&str]) -> Result<()> {

@@ -1,100 +1,165 @@
-//! Upstream's feature gates that a cluster can enable, and the resources and fields behind them.
+//! Upstream's feature gates that a cluster can enable, and the preview of the next release, which enables several of them.
 //!
 //! Upstream: `pkg/features`.
 
+pub(crate) mod promoted;
+mod table;
+
 use json_tree::Value;
 
+pub use self::table::{GATES, Gate};
 use crate::Resource;
-use crate::members::{change_at, shares};
-use crate::tree::{at, remove, set_default};
+use crate::field::{BadValue, Errors};
+use crate::members::{change_at, change_items, shares};
+use crate::tree::{at, list_at, remove, set_default};
 
-/// The enabled gates. All are off by default, as in upstream.
+/// The release of Kubernetes whose features the setting `preview` enables.
+pub const PREVIEW: &str = "1.37";
+
+/// The enabled gates.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Gates {
-    /// GenericWorkload and GangScheduling: PodGroups, Workloads and `schedulingGroup` of pods.
-    pub pod_groups: bool,
-    /// MaxUnavailableStatefulSet: an update of a StatefulSet replaces several pods at a time.
-    pub max_unavailable: bool,
-    /// StorageVersionMigrator: StorageVersionMigrations.
-    pub migrations: bool,
+    /// What the setting `feature-gates` says about each of [`GATES`]. It takes precedence over the preview.
+    listed: [Option<bool>; GATES.len()],
+    /// Whether the gates have the defaults of [`PREVIEW`], and its stable API versions are served.
+    pub is_preview: bool,
 }
 
-const NAMES: [&str; 4] =
-    ["GangScheduling", "GenericWorkload", "MaxUnavailableStatefulSet", "StorageVersionMigrator"];
+/// The gate of a built-in resource, with the version in which its objects are stored.
+pub fn gate_of(group: &str, plural: &str) -> Option<(&'static Gate, &'static str)> {
+    GATES.iter().find_map(|gate| {
+        let (_, version, _) = gate.resources.iter().find(|own| (own.0, own.2) == (group, plural))?;
+        Some((gate, *version))
+    })
+}
 
 impl Gates {
     /// All gates enabled.
-    pub const ALL: Gates = Gates { pod_groups: true, max_unavailable: true, migrations: true };
+    pub const ALL: Gates = Gates { listed: [Some(true); GATES.len()], is_preview: true };
 
-    /// Reads a list such as `A=true,B=false`.
+    /// Replaces the listed gates by a list such as `A=true,B=false`.
     ///
     /// # Errors
     /// What is wrong with the list.
-    pub fn parse(text: &str) -> Result<Gates, String> {
-        let mut enabled = [false; NAMES.len()];
+    pub fn with_list(self, text: &str) -> Result<Gates, String> {
+        let mut gates = Gates::default();
         for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
             let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
-            let index = NAMES.iter().position(|known| *known == name.trim());
-            let index = index
-                .ok_or_else(|| format!("the gate {name} cannot be set; there are {}", NAMES.join(", ")))?;
+            let index = GATES.iter().position(|gate| gate.name == name.trim()).ok_or_else(|| {
+                let names = Vec::from_iter(GATES.iter().map(|gate| gate.name));
+                format!("the gate {name} cannot be set; there are {}", names.join(", "))
+            })?;
             let value = value.trim().parse();
-            enabled[index] = value.map_err(|_| format!("must be {name}=true or {name}=false"))?;
+            gates.listed[index] = Some(value.map_err(|_| format!("must be {name}=true or {name}=false"))?);
         }
-        let [gangs, pod_groups, max_unavailable, migrations] = enabled;
-        if gangs != pod_groups {
-            return Err("GenericWorkload and GangScheduling must be enabled together".to_owned());
+        for gate in GATES.iter().filter(|gate| gates.is_set(gate.name)) {
+            if let Some(needed) = gate.needs.filter(|needed| !gates.is_set(needed)) {
+                return Err(format!("{} and {needed} must be enabled together", gate.name));
+            }
         }
-        Ok(Gates { pod_groups, max_unavailable, migrations })
+        Ok(Gates { listed: gates.listed, ..self })
     }
 
-    /// Whether a built-in group version is served.
-    pub fn serves(self, group: &str, version: &str) -> bool {
-        match (group, version) {
-            ("scheduling.k8s.io", "v1alpha2") => self.pod_groups,
-            ("storagemigration.k8s.io", "v1beta1") => self.migrations,
-            _ => true,
-        }
+    fn is_set(self, name: &str) -> bool {
+        let mut all = GATES.iter().zip(self.listed);
+        all.any(|(gate, listed)| listed.unwrap_or(self.is_preview && gate.is_in_preview) && gate.name == name)
+    }
+
+    fn has(self, gate: &Gate) -> bool {
+        self.is_set(gate.name) && gate.needs.is_none_or(|needed| self.is_set(needed))
+    }
+
+    /// The rows of the enabled gates.
+    pub fn enabled(self) -> impl Iterator<Item = &'static Gate> {
+        GATES.iter().filter(move |gate| self.has(gate))
+    }
+
+    /// Whether the list names a gate that servers from before the preview do not know.
+    pub fn lists_newer(self) -> bool {
+        GATES.iter().zip(self.listed).any(|(gate, listed)| listed.is_some() && !gate.is_older)
+    }
+
+    /// Whether a built-in resource is served.
+    pub fn serves(self, resource: &Resource) -> bool {
+        gate_of(&resource.group, &resource.plural)
+            .is_none_or(|(gate, stored)| self.has(gate) && (self.is_preview || resource.version == stored))
     }
 
     /// Removes the fields of disabled gates, unless the stored object has them, and sets the defaults of enabled ones.
     pub(crate) fn apply(self, resource: &Resource, new: &mut Value, old: Option<&Value>) {
-        const UPDATE: &str = "spec.updateStrategy.rollingUpdate";
-        const UNAVAILABLE: &str = "spec.updateStrategy.rollingUpdate.maxUnavailable";
-        let had = |path: &str| old.is_some_and(|old| at(old, path).is_some());
-        let names = (resource.group.as_str(), resource.plural.as_str());
-        let Some(path) = scheduling_group(names) else { return };
-        if old.is_some_and(|old| shares(new, old, "spec")) {
+        // All gated fields are in kinds with a pod's spec.
+        let Some(spec) = pod_spec(resource) else { return };
+        let old = old.unwrap_or(&Value::Null);
+        if shares(new, old, "spec") {
             return;
         }
-        if !self.pod_groups && (at(new, path).is_none() || !had(path)) {
-            remove(new, path);
+        let uses = |object: &Value, path| at(object, spec).is_some_and(|spec| has_field(spec, path));
+        for gate in GATES {
+            for path in gate.pod_fields.iter().copied() {
+                if uses(new, path) && !self.has(gate) && !uses(old, path) {
+                    change_at(new, spec, |spec| remove_field(spec, path));
+                }
+            }
+            for (_, path, default) in gate.fields.iter().filter(|field| field.0 == resource.stored_as) {
+                let (parent, name) = path.rsplit_once('.').expect("a field of the spec");
+                // An object from before the gate stays as it is, so that a change of its labels is no change of its spec.
+                let is_older = at(old, parent).is_some() && at(old, path).is_none();
+                if self.has(gate) && !is_older {
+                    change_at(new, parent, |parent| set_default(parent, name, *default));
+                } else if !self.has(gate) && at(old, path).is_none() {
+                    remove(new, path);
+                }
+            }
         }
-        if names != ("apps", "statefulsets") {
-            return;
-        }
-        if !self.max_unavailable && !had(UNAVAILABLE) {
-            remove(new, UNAVAILABLE);
-        }
-        // A set from before the gate stays as it is, so that a change of its labels is no change of its specification.
-        let is_older = had(UPDATE) && !had(UNAVAILABLE);
-        if self.max_unavailable && !is_older {
-            change_at(new, UPDATE, |update| set_default(update, "maxUnavailable", 1));
-        }
+    }
+
+    /// Corrects the errors of a validation, which is that without any gate.
+    pub fn relax(self, resource: &Resource, errors: Errors) -> Errors {
+        let zeros = || self.enabled().flat_map(|gate| gate.zeros);
+        let corrected = errors.into_iter().filter_map(|mut error| {
+            if zeros().any(|(owner, path)| *owner == resource.stored_as && *path == error.field) {
+                if matches!(&error.bad_value, BadValue::Json(value) if value.as_i64() == Some(0)) {
+                    return None;
+                }
+                error.detail = "must be greater than or equal to 0".to_owned();
+            }
+            Some(error)
+        });
+        corrected.collect()
     }
 }
 
-/// The path of the field `schedulingGroup` in the objects of a resource.
-fn scheduling_group(names: (&str, &str)) -> Option<&'static str> {
-    match names {
-        ("", "pods") => Some("spec.schedulingGroup"),
-        ("", "podtemplates") => Some("template.spec.schedulingGroup"),
-        ("batch", "cronjobs") => Some("spec.jobTemplate.spec.template.spec.schedulingGroup"),
+/// The path of the pod's spec in the objects of a resource.
+fn pod_spec(resource: &Resource) -> Option<&'static str> {
+    match (resource.group.as_str(), resource.plural.as_str()) {
+        ("", "pods") => Some("spec"),
+        ("", "podtemplates") => Some("template.spec"),
+        ("batch", "cronjobs") => Some("spec.jobTemplate.spec.template.spec"),
         ("", "replicationcontrollers")
         | ("batch", "jobs")
         | ("apps", "daemonsets" | "deployments" | "replicasets" | "statefulsets") => {
-            Some("spec.template.spec.schedulingGroup")
+            Some("spec.template.spec")
         }
         _ => None,
+    }
+}
+
+/// The path of the first list in a path, and the path in its items.
+fn split_at_list(path: &str) -> Option<(&str, &str)> {
+    path.split_once('*').map(|(list, rest)| (list.trim_end_matches('.'), rest.trim_start_matches('.')))
+}
+
+fn has_field(owner: &Value, path: &str) -> bool {
+    match split_at_list(path) {
+        Some((list, rest)) => list_at(owner, list).iter().any(|item| has_field(item, rest)),
+        None => at(owner, path).is_some(),
+    }
+}
+
+fn remove_field(owner: &mut Value, path: &str) {
+    match split_at_list(path) {
+        Some((list, rest)) => change_items(owner, list, |item| remove_field(item, rest)),
+        None => drop(remove(owner, path)),
     }
 }
 
@@ -105,15 +170,31 @@ mod tests {
 
     #[test]
     fn lists_are_checked() {
-        assert_eq!(Gates::parse(" "), Ok(Gates::default()));
-        assert_eq!(Gates::parse(&NAMES.map(|name| format!("{name} = true,")).concat()), Ok(Gates::ALL));
+        assert_eq!(Gates::default().with_list(" "), Ok(Gates::default()));
+        let all = Vec::from_iter(GATES.iter().map(|gate| format!("{} = true,", gate.name))).concat();
+        assert_eq!(Gates { is_preview: true, ..Gates::default() }.with_list(&all), Ok(Gates::ALL));
         for (text, error) in [
             ("MemoryQoS=true", "the gate MemoryQoS cannot be set"),
             ("StorageVersionMigrator", "must be StorageVersionMigrator=true or"),
             ("GenericWorkload=true", "GenericWorkload and GangScheduling must be enabled together"),
         ] {
-            assert!(Gates::parse(text).is_err_and(|why| why.starts_with(error)), "{text}");
+            assert!(Gates::default().with_list(text).is_err_and(|why| why.starts_with(error)), "{text}");
         }
+    }
+
+    #[test]
+    fn the_list_takes_precedence_over_the_preview() {
+        let preview = Gates { is_preview: true, ..Gates::default() };
+        let served = |gates: Gates| {
+            ["v1beta1", "v1"].map(|version| {
+                gates.serves(Resource::known("certificates.k8s.io", version, "clustertrustbundles"))
+            })
+        };
+        assert_eq!(served(preview), [true, true]);
+        assert_eq!(served(Gates::default().with_list("ClusterTrustBundle=true").unwrap()), [true, false]);
+        let without = preview.with_list("ClusterTrustBundle=false").unwrap();
+        assert_eq!(served(without), [false, false]);
+        assert!(without.enabled().all(|gate| !gate.name.starts_with("ClusterTrustBundle")));
     }
 
     #[test]

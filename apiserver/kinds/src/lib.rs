@@ -268,6 +268,7 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     strategies.extend(flowcontrol::strategies());
     strategies.extend(networking::strategies());
     strategies.extend(resource_claims::strategies());
+    strategies.extend(gates::promoted::strategies());
     strategies.sort_by_key(|strategy| strategy.resource().position);
 
     let by_resource = strategies

@@ -75,7 +75,8 @@ macro_rules! plugins {
 }
 
 plugins! {
-    on: CertificateApproval CertificateSigning CertificateSubjectRestriction DefaultIngressClass DefaultStorageClass
+    on: CertificateApproval CertificateSigning CertificateSubjectRestriction ClusterTrustBundleAttest
+        DefaultIngressClass DefaultStorageClass
         DefaultTolerationSeconds LimitRanger MutatingAdmissionPolicy MutatingAdmissionWebhook NamespaceLifecycle
         NodeDeclaredFeatureValidator PersistentVolumeClaimResize PodGroupProtection PodGroupWorkloadExists
         PodResizeValidator PodSecurity PodTopologyLabels Priority ResourceQuota RuntimeClass ServiceAccount
@@ -84,8 +85,8 @@ plugins! {
         NodeRestriction OwnerReferencesPermissionEnforcement;
 }
 
-/// Plugins that do nothing in upstream either: the first never does, and the others need a gate that cannot be enabled.
-const IDLE: [&str; 3] = ["AlwaysAdmit", "ClusterTrustBundleAttest", "JobValidation"];
+/// Plugins that do nothing in upstream either: the first never does, and the second needs a gate that cannot be enabled.
+const IDLE: [&str; 2] = ["AlwaysAdmit", "JobValidation"];
 /// Plugins that are off by default, and that only upstream has.
 const MISSING: [&str; 7] = [
     "AlwaysDeny",

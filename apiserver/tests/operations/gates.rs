@@ -22,7 +22,7 @@ async fn a_gate_is_enabled_at_run_time_and_disabled_when_its_objects_are_gone() 
     };
     assert_eq!((send(&admin, "GET", GROUPS, NONE).await.0, has_field().await), (404, false));
     let refused = must(&admin, 422, "POST", SETTINGS, &settings("Unknown=true")).await;
-    assert_says(&refused, "the gate Unknown cannot be set; there are GangScheduling, ");
+    assert_says(&refused, "the gate Unknown cannot be set; there are ClusterTrustBundle, ");
 
     must(&admin, 201, "POST", SETTINGS, &settings("GenericWorkload=true,GangScheduling=true")).await;
     until(async || send(&admin, "GET", SERVICE, NONE).await.0 == 200).await;

@@ -15,6 +15,7 @@ mod network;
 mod node_streams;
 mod nodes;
 mod outside;
+mod pod_certificates;
 mod preconditions;
 mod readers;
 mod sessions;

@@ -10,6 +10,7 @@ pub mod images;
 pub mod kept;
 pub mod lean;
 pub mod node_affinity;
+pub mod pem;
 pub mod pod_resources;
 pub mod provisioning;
 pub mod rehearsal;

@@ -2,6 +2,8 @@
 //!
 //! Upstream: `encoding/pem`.
 
+use std::fmt;
+
 use base64::Engine;
 use base64::engine::DecodePaddingMode;
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
@@ -13,16 +15,26 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 
 /// One block.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Block {
+pub struct Block {
     /// The type of the block, such as `CERTIFICATE`.
-    pub(super) label: String,
+    pub label: String,
     /// Whether the block has `Name: value` lines before its content.
-    pub(super) has_headers: bool,
-    pub(super) bytes: Vec<u8>,
+    pub has_headers: bool,
+    /// The decoded content.
+    pub bytes: Vec<u8>,
+}
+
+/// The block without its headers.
+impl fmt::Display for Block {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(out, "-----BEGIN {}-----", self.label)?;
+        self.bytes.chunks(48).try_for_each(|line| writeln!(out, "{}", LENIENT.encode(line)))?;
+        writeln!(out, "-----END {}-----", self.label)
+    }
 }
 
 /// The blocks of a text, in order.
-pub(super) fn blocks(text: &[u8]) -> Vec<Block> {
+pub fn blocks(text: &[u8]) -> Vec<Block> {
     let text = String::from_utf8_lossy(text);
     let mut blocks = Vec::new();
     let mut lines = text.lines();
@@ -30,8 +42,9 @@ pub(super) fn blocks(text: &[u8]) -> Vec<Block> {
         let Some(label) = between(line, "-----BEGIN ") else { continue };
         let rest = lines.clone();
         let end = format!("-----END {label}-----");
-        let body: Vec<&str> = rest.take_while(|line| line.trim_end() != end).collect();
-        if lines.clone().nth(body.len()).is_none() {
+        // No content has such a line. A search past it would read a text of only beginnings once for each.
+        let body: Vec<&str> = rest.take_while(|line| !line.starts_with("-----")).collect();
+        if lines.clone().nth(body.len()).is_none_or(|line| line.trim_end() != end) {
             continue;
         }
         if let Some(block) = block(label, &body) {

@@ -53,6 +53,22 @@ const FLAGS: [(&str, &str); 7] = [
     ("tolerate-unreachable", "default-unreachable-toleration-seconds"),
 ];
 
+/// Upstream has no preview, only its gates and the beta versions in which the objects are stored.
+fn flags_of_preview<'a>(setting: impl Fn(&str) -> Option<&'a str>) -> Vec<String> {
+    let listed = kinds::Gates::default().with_list(setting("feature-gates").unwrap_or_default());
+    let (mut gates, mut flags) = (listed.unwrap_or_default(), Vec::new());
+    gates.is_preview = setting("preview") == Some(kinds::gates::PREVIEW);
+    for gate in gates.enabled() {
+        flags.extend(gates.is_preview.then(|| format!("--feature-gates={}=true", gate.name)));
+        flags.extend(
+            gate.resources
+                .iter()
+                .map(|(group, version, plural)| format!("--runtime-config={group}/{version}/{plural}=true")),
+        );
+    }
+    flags
+}
+
 /// What an export has written.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -278,12 +294,15 @@ fn note_settings(server: &Path, view: &View, report: &mut Report) -> Result<(), 
     let flags = &mut report.api_server_flags;
     flags.push(format!("--service-cluster-ip-range={}", cluster.service_cidr));
     flags.extend(issuers.split(',').map(|issuer| format!("--service-account-issuer={}", issuer.trim())));
+    flags.extend(flags_of_preview(|name| settings.get(name).copied()));
     flags.extend(FLAGS.iter().filter_map(|(name, flag)| Some(format!("--{flag}={}", settings.get(name)?))));
     report.controller_manager_flags = vec![
         "--allocate-node-cidrs".to_owned(),
         format!("--cluster-cidr={}", cluster.cluster_cidr),
         format!("--service-cluster-ip-range={}", cluster.service_cidr),
     ];
+    let gates = report.api_server_flags.iter().filter(|flag| flag.starts_with("--feature-gates"));
+    report.controller_manager_flags.extend(gates.cloned());
     for name in ["pod-security", "required-quotas"].into_iter().filter(|name| settings.contains_key(name)) {
         report.warnings.push(format!(
             "The setting {name} has no effect on upstream. Put it into --admission-control-config-file."

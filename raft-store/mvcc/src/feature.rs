@@ -8,7 +8,7 @@
 use crate::types::CommandBody;
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u32 = 4;
+pub const FEATURE_LEVEL_MAX: u32 = 5;
 
 /// Something that an earlier version cannot read, or a change in what `apply` does with a command. It may only be used
 /// once the replicated level has reached [`Feature::level`].
@@ -32,11 +32,14 @@ pub enum Feature {
     /// Pushed images, and the settings `share-images` and `pushed-images-size`. An earlier server would not protect their records,
     /// and would send its nodes to a registry for them.
     Images,
+    /// The setting `preview` and the feature gates that came with it. An earlier server would ignore all gates, and drop the
+    /// certificates from the volumes of new pods.
+    Preview,
 }
 
 impl Feature {
     /// Every feature.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::LeveledSnapshots,
         Self::AccessSettings,
         Self::IngressAnnotations,
@@ -44,6 +47,7 @@ impl Feature {
         Self::CompactState,
         Self::Witnesses,
         Self::Images,
+        Self::Preview,
     ];
 
     /// The lowest level at which the feature may be used.
@@ -53,6 +57,7 @@ impl Feature {
             Self::AccessSettings => 2,
             Self::IngressAnnotations => 3,
             Self::VolumeCopies | Self::CompactState | Self::Witnesses | Self::Images => 4,
+            Self::Preview => 5,
         }
     }
 }

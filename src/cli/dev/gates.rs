@@ -6,15 +6,10 @@
 use std::collections::BTreeMap;
 
 use command::failure::{Code, Failure};
+use kinds::Gates;
+use kinds::gates::GATES;
 
 const DEFAULTS: &str = include_str!("gates.txt");
-/// The gates of the setting `feature-gates`, with the API that each adds.
-const SETTABLE: [(&str, &str); 4] = [
-    ("GangScheduling", ""),
-    ("GenericWorkload", "scheduling.k8s.io/v1alpha2"),
-    ("MaxUnavailableStatefulSet", ""),
-    ("StorageVersionMigrator", "storagemigration.k8s.io/v1beta1"),
-];
 const FIX: &str = "remove the entry, or run these tests with upstream's kube-apiserver";
 
 /// Checks the entries of both flags. Returns the value of the setting `feature-gates`.
@@ -23,11 +18,11 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
     for (name, value) in entries(gates) {
         let refused = |why: String| refused("feature-gates", name, value, why);
         let wanted = switch(value).ok_or_else(|| refused("the value must be true or false".into()))?;
-        match (SETTABLE.iter().find(|(gate, _)| *gate == name), default(name)) {
-            (Some(gate), _) => enabled.extend(wanted.then_some(*gate)),
+        match (GATES.iter().find(|gate| gate.name == name), default(name)) {
+            (Some(gate), _) => enabled.extend(wanted.then(|| format!("{}=true", gate.name))),
             (None, Some(default)) if default == wanted => {}
             (None, Some(default)) => {
-                let settable = SETTABLE.map(|(gate, _)| gate).join(", ");
+                let settable = Vec::from_iter(GATES.iter().map(|gate| gate.name)).join(", ");
                 return Err(refused(format!(
                     "in kontiki it is always {default}; only {settable} can be changed"
                 )));
@@ -41,10 +36,13 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
             }
         }
     }
+    let setting = enabled.join(",");
+    let enabled =
+        Gates::default().with_list(&setting).map_err(|why| refused("feature-gates", &setting, "", why))?;
     for (name, value) in entries(apis) {
         let refused = |why: &str| refused("runtime-config", name, value, why.to_owned());
         let wanted = if value.is_empty() { Some(true) } else { switch(value) };
-        match (wanted.ok_or_else(|| refused("the value must be true or false"))?, serves(name, &enabled)) {
+        match (wanted.ok_or_else(|| refused("the value must be true or false"))?, serves(name, enabled)) {
             (true, Some(true)) | (false, Some(false)) => {}
             (true, _) => {
                 return Err(refused(
@@ -54,7 +52,7 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
             (false, _) => return Err(refused("kontiki cannot stop serving an API")),
         }
     }
-    Ok(enabled.iter().map(|(gate, _)| format!("{gate}=true")).collect::<Vec<_>>().join(","))
+    Ok(setting)
 }
 
 /// The names with their values. The last value of a name applies.
@@ -81,20 +79,20 @@ fn default(gate: &str) -> Option<bool> {
 }
 
 /// Whether the server has the APIs that an entry names. `None` if it has only some of them.
-fn serves(name: &str, enabled: &[(&str, &str)]) -> Option<bool> {
-    let mut previews = enabled.iter().map(|(_, api)| *api).filter(|api| !api.is_empty());
+fn serves(name: &str, enabled: Gates) -> Option<bool> {
+    let mut served = kinds::resource::catalogue().iter().filter(|resource| enabled.serves(resource));
     let (group, rest) = name.split_once('/').unwrap_or(("", name));
     let (version, plural) =
         rest.split_once('/').map_or((rest, None), |(version, plural)| (version, Some(plural)));
     match (group, version) {
         ("api", "all") => None,
         ("api", "ga") => Some(true),
-        ("api", "alpha" | "beta") => (!previews.any(|api| api.contains(version))).then_some(false),
+        ("api", "alpha" | "beta") => (!served.any(|one| one.version.contains(version))).then_some(false),
         _ => {
             let group = if group == "api" { "" } else { group };
-            let is_stable = !version.contains("alpha") && !version.contains("beta");
-            let is_on = is_stable || previews.any(|api| api.split_once('/') == Some((group, version)));
-            Some(is_on && apiserver::has_resource(group, version, plural))
+            Some(served.any(|one| {
+                one.group == group && one.version == version && plural.is_none_or(|name| one.plural == name)
+            }))
         }
     }
 }
@@ -145,11 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gates_that_can_be_set_are_those_of_the_setting() {
-        let all = SETTABLE.map(|(gate, _)| format!("{gate}=true")).join(",");
-        assert_eq!(apiserver::check_setting("feature-gates", &all), Ok(()));
-        let listed = apiserver::check_setting("feature-gates", "Missing=true").expect_err("an unknown gate");
-        assert!(listed.ends_with(&format!("are {}", SETTABLE.map(|(gate, _)| gate).join(", "))), "{listed}");
-        assert_eq!(SETTABLE.map(|(gate, _)| default(gate)), [Some(false); 4]);
+    fn the_gates_that_can_be_set_are_off_in_upstream() {
+        assert!(GATES.iter().all(|gate| default(gate.name) == Some(false)));
     }
 }

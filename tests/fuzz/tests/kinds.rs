@@ -57,19 +57,10 @@ fn recorded() -> BTreeMap<(String, String), Vec<Tree>> {
         }
     }
     // The recordings have no kinds that need a feature gate.
-    let policy = json!({"gang": {"minCount": 2}});
-    let templates = json!({"podGroupTemplates": [{"name": "t", "schedulingPolicy": policy}]});
-    for (version, kind, spec) in [
-        ("scheduling.k8s.io/v1alpha2", "PodGroup", json!({"schedulingPolicy": policy})),
-        ("scheduling.k8s.io/v1alpha2", "Workload", templates),
-        (
-            "storagemigration.k8s.io/v1beta1",
-            "StorageVersionMigration",
-            json!({"resource": {"resource": "pods"}}),
-        ),
-    ] {
-        let body = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "gated"}, "spec": spec});
-        found.insert((version.to_owned(), kind.to_owned()), vec![body]);
+    for line in include_str!("../../upstream/recorded/gated.jsonl").lines() {
+        let body: Tree = serde_json::from_str(line).expect("JSON");
+        let text = |field: &str| body[field].as_str().unwrap_or_default().to_owned();
+        found.insert((text("apiVersion"), text("kind")), vec![body.clone()]);
     }
     found
 }

@@ -335,12 +335,8 @@ fn unfit_sources_are_refused_with_the_cause() -> Result<()> {
     refuses("--pki k3s", 2, "not the key of")?;
     with(stored(("minions", "", "other"), "v1 Node", json!({"spec": {"podCIDRs": ["10.9.1.0/24"]}})))?;
     refuses("", 7, "a node has the range 10.9.1.0/24")?;
-    with(stored(
-        ("clustertrustbundles", "", "a"),
-        "certificates.k8s.io/v1beta1 ClusterTrustBundle",
-        json!({}),
-    ))?;
-    refuses("", 7, "does not serve ClusterTrustBundle")?;
+    with(stored(("leasecandidates", "", "a"), "coordination.k8s.io/v1beta1 LeaseCandidate", json!({})))?;
+    refuses("", 7, "does not serve LeaseCandidate")?;
     with(stored(("poddisruptionbudgets", "shop", "a"), "policy/v1beta1 PodDisruptionBudget", json!({})))?;
     refuses("--check", 7, "stored as PodDisruptionBudget of policy/v1beta1")?;
     assert!(!site.file("new").exists(), "nothing is half-made");

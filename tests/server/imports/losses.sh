@@ -9,7 +9,7 @@ datastore '["server", "--kube-apiserver-arg", "etcd-servers-overrides=/events#ht
 /registry/configmaps/default/a {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "default", "name": "b"}}
 /registry/configmaps/default/cut {"apiVersion":
 /registry/events/default/cut {"apiVersion":
-clustertrustbundles a certificates.k8s.io/v1beta1 ClusterTrustBundle {}
+leasecandidates a coordination.k8s.io/v1beta1 LeaseCandidate {}
 serviceaccounts default/a v1 ServiceAccount {"colour": "red"}
 replicasets default/left apps/v1 ReplicaSet {$orphan}
 $(definition carts example.com Cart true '' '"conversion": {"strategy": "Webhook"}')
@@ -24,13 +24,13 @@ promise FOREIGN_KEYS 'they are not imported' loss /calico/pool
 promise MISPLACED 'are not imported' loss /registry/configmaps/default/a
 promise UNREADABLE 'cannot be read' loss /registry/configmaps/default/cut
 promise UNREADABLE_EVENTS 'cannot be read' note
-promise UNSERVED 'does not serve' loss ClusterTrustBundle
+promise UNSERVED 'does not serve' loss LeaseCandidate
 promise UNKNOWN_FIELD 'does not know the field' loss colour serviceaccounts/default/a
 # apiserver/restoration has the rest of these two texts, and tests/server/returning shows what they say.
 promise OBJECTS_LOST 'Each of these' loss 'is left out' carts/default/early
 promise OBJECTS_AFFECTED 'Each of these' note 'garbage collector' replicasets/default/left
 has serviceaccounts=1 carts.example.com=0
-lacks configmaps= events= deployments.apps= clustertrustbundles=
+lacks configmaps= events= deployments.apps= leasecandidates=
 
 echo 'configmaps default/last v1 ConfigMap {}' | LOG=1 datastore '["server"]'
 cp state.db copy.db

@@ -30,17 +30,8 @@ pub fn objects() -> Vec<Tree> {
     objects_of(table::TABLE)
 }
 
-/// Returns the roles and bindings for PodGroups. Roles that every cluster has contain only their additional rules.
-pub fn pod_group_objects() -> Vec<Tree> {
-    objects_of(include_str!("pod_groups.txt"))
-}
-
-/// Returns the roles and bindings for StorageVersionMigrations.
-pub fn migration_objects() -> Vec<Tree> {
-    objects_of(include_str!("migrations.txt"))
-}
-
-fn objects_of(table: &str) -> Vec<Tree> {
+/// Like [`objects`], for another table in the same format.
+pub fn objects_of(table: &str) -> Vec<Tree> {
     let entries = table::entries(table);
     let mut roles: Vec<Tree> = Vec::new();
     let mut bindings: Vec<Tree> = Vec::new();

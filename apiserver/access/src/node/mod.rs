@@ -44,6 +44,8 @@ pub enum RelatedKind {
     ResourceClaim,
     /// A ResourceSlice that the node publishes.
     ResourceSlice,
+    /// A PodCertificateRequest that names the node.
+    CertificateRequest,
 }
 
 /// A pinned view of the relations between nodes and objects.
@@ -84,7 +86,8 @@ pub fn authorize(graph: &dyn Graph, user: &UserInfo, request: &Attributes) -> De
         ("resource.k8s.io", "resourceslices") => asked.resource_slice(),
         ("", "nodes") => asked.node_object(),
         ("", "pods") => asked.pod(),
-        ("certificates.k8s.io", "podcertificaterequests") => no_opinion(""),
+        ("certificates.k8s.io", "podcertificaterequests") => asked.certificate_request(),
+        ("certificates.k8s.io", "clustertrustbundles") if asked.verb_in(&["get", "list", "watch"]) => allow(),
         _ => asked.by_fixed_rules(),
     }
 }
@@ -194,6 +197,21 @@ impl NodeRequest<'_> {
             return no_opinion("can only access CSINode with the same name as the requesting node");
         }
         allow()
+    }
+
+    fn certificate_request(&self) -> Decision {
+        if !self.request.subresource.is_empty() {
+            return no_opinion("nodes may not access the status subresource of PodCertificateRequests");
+        }
+        match self.request.verb.as_str() {
+            "create" => allow(),
+            "get" => self.related(RelatedKind::CertificateRequest),
+            "list" | "watch" if self.request.requires_field("spec.nodeName", self.node) => allow(),
+            "list" | "watch" => {
+                no_opinion("can only list/watch podcertificaterequests with nodeName field selector")
+            }
+            verb => no_opinion(&format!("nodes may not {verb} podcertificaterequests")),
+        }
     }
 
     fn resource_slice(&self) -> Decision {

@@ -99,6 +99,7 @@ impl RelatedKey {
             RelatedKind::Pod
             | RelatedKind::Volume
             | RelatedKind::VolumeAttachment
+            | RelatedKind::CertificateRequest
             | RelatedKind::ResourceSlice => None,
         }
     }

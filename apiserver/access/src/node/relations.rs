@@ -97,6 +97,8 @@ impl Relations {
             RelatedKind::Pod => pods.is_bound(node, namespace, name),
             RelatedKind::Volume => self.may_have_copy(name) || self.has_volume(pods, node, name),
             RelatedKind::VolumeAttachment => self.attachments.get(name).is_some_and(|on| &**on == node),
+            // The server reads these from its store.
+            RelatedKind::CertificateRequest => false,
             RelatedKind::ResourceSlice => self.slices.get(name).is_some_and(|on| &**on == node),
             RelatedKind::Secret => {
                 is_named(pods, node, RelatedKey::Secret, (namespace, name))

@@ -97,9 +97,6 @@ pub fn admit(objects: &dyn Objects, user: &UserInfo, write: &Write<'_>) -> Resul
         ("coordination.k8s.io", "leases", _) => admission.lease(),
         ("storage.k8s.io", "csinodes", _) => admission.csi_node(),
         ("resource.k8s.io", "resourceslices", _) => admission.resource_slice(),
-        ("certificates.k8s.io", "podcertificaterequests", _) => {
-            admission.refuse("PodCertificateRequest feature gate is disabled".to_owned())
-        }
         _ => Ok(()),
     }
 }

@@ -5,16 +5,30 @@
 //!
 //! Upstream: `pkg/registry/certificates`, `pkg/apis/certificates`.
 
-mod pem;
+pub(crate) mod pod_request;
 pub mod request;
-mod signer_name;
+pub(crate) mod signer_name;
 pub mod signers;
 mod signing_request;
+mod trust_bundle;
+
+use api_objects::pem;
+use x509_parser::certificate::X509Certificate;
 
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&signing_request::CertificateSigningRequests]
+    vec![
+        &signing_request::CertificateSigningRequests,
+        &trust_bundle::TrustBundles,
+        &pod_request::PodCertificateRequests,
+    ]
+}
+
+/// The content of a block, if it is exactly one certificate.
+fn certificate(block: &pem::Block) -> Option<X509Certificate<'_>> {
+    let (rest, certificate) = x509_parser::parse_x509_certificate(&block.bytes).ok()?;
+    rest.is_empty().then_some(certificate)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ const DOMAIN_BYTES_MAX: usize = 253;
 const BYTES_MAX: usize = DOMAIN_BYTES_MAX + 1 + 253 + 63 + 1;
 
 /// Validates the name of a signer.
-pub(super) fn validate(name: &str, at: &Path) -> Errors {
+pub(crate) fn validate(name: &str, at: &Path) -> Errors {
     if name.is_empty() {
         return field::required(at, "").into();
     }

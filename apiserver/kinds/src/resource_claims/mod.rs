@@ -12,6 +12,7 @@ mod resource_claim_template;
 mod resource_slice;
 mod slice_capacity;
 mod slice_devices;
+mod taint_rule;
 
 use crate::Strategy;
 
@@ -24,6 +25,7 @@ pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
         &resource_claim::ResourceClaims,
         &resource_claim_template::ResourceClaimTemplates,
         &resource_slice::ResourceSlices,
+        &taint_rule::TaintRules,
     ]
 }
 

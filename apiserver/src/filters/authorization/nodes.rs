@@ -39,6 +39,13 @@ impl NodeGraph {
 
 impl Graph for NodeGraph {
     fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool {
+        if kind == RelatedKind::CertificateRequest {
+            let view = self.pods.store.view();
+            let request = view.find("podcertificaterequests.certificates.k8s.io", namespace, name);
+            return request
+                .and_then(|request| request.object.attribute(NODE_NAME))
+                .is_some_and(|own| **own == *node);
+        }
         !node.is_empty() && self.relations.relates_with(&*self.pods, node, kind, (namespace, name))
     }
 }

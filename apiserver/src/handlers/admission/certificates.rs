@@ -17,7 +17,7 @@ use kinds::certificates::{request, signers};
 use kinds::{Subresource, tree};
 use schema::Tree;
 
-const GROUP: &str = "certificates.k8s.io";
+pub(super) const GROUP: &str = "certificates.k8s.io";
 
 /// Sets the requester and the times of conditions.
 pub(super) fn complete(review: &Review<'_>, csr: &mut Tree, old: Option<&Tree>) {
@@ -140,25 +140,29 @@ pub(super) fn restrict_node(review: &Review<'_>, csr: &Tree, node: &str) -> ApiR
     Err(refuse(review, csr, format!("can only create a node CSR with CN=system:node:{node}")))
 }
 
-fn refuse(review: &Review<'_>, csr: &Tree, text: String) -> ApiError {
+pub(super) fn refuse(review: &Review<'_>, csr: &Tree, text: String) -> ApiError {
     ApiError::forbidden(&review.kind.group_resource, tree::str_at(csr, "metadata.name"), text)
 }
 
-/// Requires the permission for the signer or for all signers of its domain.
 fn authorize(review: &Review<'_>, verb: &str, csr: &Tree) -> ApiResult<()> {
-    let context = review.context;
     let signer = tree::str_at(csr, "spec.signerName");
+    if may_use(review, verb, signer) {
+        return Ok(());
+    }
+    let text = format!("user not permitted to {verb} requests with signerName \"{signer}\"");
+    Err(refuse(review, csr, text))
+}
+
+/// Whether the writer has the permission for the signer or for all signers of its domain.
+pub(super) fn may_use(review: &Review<'_>, verb: &str, signer: &str) -> bool {
+    let context = review.context;
     let domain = signer.split('/').next().unwrap_or_default();
     let permissions = context.server.permissions();
     let may = |name: &str| {
         let attributes = Attributes::resource(verb, GROUP, "signers").named(name);
         permissions.authorizer().authorize(&context.user, &attributes).is_allowed()
     };
-    if may(signer) || may(&format!("{domain}/*")) {
-        return Ok(());
-    }
-    let text = format!("user not permitted to {verb} requests with signerName \"{signer}\"");
-    Err(refuse(review, csr, text))
+    may(signer) || may(&format!("{domain}/*"))
 }
 
 #[cfg(test)]

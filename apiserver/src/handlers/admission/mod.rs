@@ -40,6 +40,7 @@ mod node_restriction;
 mod optional;
 mod options;
 mod owner_permissions;
+mod pod_certificates;
 mod pod_group;
 mod pod_resize;
 mod pod_security;
@@ -408,6 +409,8 @@ pub(crate) fn validate(review: &mut Review<'_>, object: &Tree, old: Option<&Tree
         .run(Plugin::NodeDeclaredFeatureValidator, |review| node_features::validate(review, object, old))?;
     review.run(Plugin::PodResizeValidator, |review| pod_resize::validate(review, object, old))?;
     certificates::validate(review, object, old)?;
+    review.run(Plugin::ClusterTrustBundleAttest, |review| pod_certificates::attest(review, object, old))?;
+    pod_certificates::validate_answer(review, object, old)?;
     review.run(Plugin::DenyServiceExternalIPs, |review| optional::deny_external_ips(review, object, old))?;
     review.run(Plugin::NodeRestriction, |review| node_claims::validate(review, object, old))?;
     role_escalation::validate(review, object, old)?;

@@ -40,6 +40,7 @@ pub(super) fn admit(review: &Review<'_>, object: &Tree, old: Option<&Tree>) -> A
         Refusal::Forbidden(forbidden) => ApiError::Denied(forbidden),
         Refusal::NotFound { resource, name } => ApiError::not_found(&GroupResource::new("", resource), &name),
     })?;
+    super::pod_certificates::restrict_node(review, object, node)?;
     certificates::restrict_node(review, object, node)
 }
 

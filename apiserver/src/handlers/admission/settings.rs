@@ -67,6 +67,16 @@ fn conflicts(
             .filter(|name| object["data"].get(*name).is_some());
         given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
+    if lacks(Feature::Preview) {
+        let given = [
+            ("preview", object["data"].get("preview").is_some()),
+            ("feature-gates", wanted.gates.lists_newer()),
+        ];
+        given
+            .into_iter()
+            .filter(|(_, is_given)| *is_given)
+            .for_each(|(name, _)| refuse(name, UNCOMMITTED.to_owned()));
+    }
     if lacks(Feature::AccessSettings) {
         let given = OF_ACCESS.into_iter().filter(|name| object["data"].get(*name).is_some());
         given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
@@ -120,7 +130,11 @@ fn balancer_in(review: &Review<'_>, (first, last): (u16, u16)) -> ApiResult<Opti
 /// Why gates cannot be disabled: the objects behind them could no longer be read or deleted.
 fn in_use(review: &Review<'_>, gates: kinds::Gates) -> Option<String> {
     let all = review.context.catalog.kinds().iter().filter(|kind| kind.custom.is_none());
-    let mut lost = all.filter(|kind| !gates.serves(&kind.resource.group, &kind.resource.version));
-    let kind = lost.find(|kind| review.view.list(&kind.stored_as, None, None).next().is_some())?;
+    let mut lost = all.filter(|kind| kind.is_storage_version() && !gates.serves(&kind.resource));
+    // A controller creates the bundle with the cluster's CA again as soon as it is deleted.
+    let is_published = |name: &str| name.starts_with("kubernetes.io:kube-apiserver-serving:");
+    let kind = lost.find(|kind| {
+        review.view.list(&kind.stored_as, None, None).any(|entry| !is_published(&entry.object.key.name))
+    })?;
     Some(format!("delete all {} before their gate is disabled", kind.stored_as))
 }

@@ -41,6 +41,11 @@ pub(crate) fn is_served(context: &Context) -> bool {
     context.server.config.resource_metrics && !context.catalog.has_group(GROUP)
 }
 
+/// The served versions, starting with the preferred one. They have the same fields.
+pub(crate) fn versions(context: &Context) -> &'static [&'static str] {
+    if context.catalog.gates.is_preview { &["v1", VERSION] } else { &[VERSION] }
+}
+
 /// The resources of the group as name, kind and scope.
 pub(crate) const RESOURCES: [(&str, &str, bool); 2] =
     [("nodes", "NodeMetrics", false), ("pods", "PodMetrics", true)];
@@ -49,7 +54,9 @@ pub(crate) const RESOURCES: [(&str, &str, bool); 2] =
 pub(crate) async fn serve(context: &Context) -> ApiResult<Reply> {
     let info = &context.info;
     let known = RESOURCES.iter().find(|(name, ..)| *name == info.resource && info.subresource.is_empty());
-    let (_, kind, namespaced) = known.filter(|_| info.version == VERSION).ok_or(ApiError::NoSuchResource)?;
+    let (_, kind, namespaced) = known
+        .filter(|_| versions(context).contains(&info.version.as_str()))
+        .ok_or(ApiError::NoSuchResource)?;
     if !matches!(info.verb.as_str(), "get" | "list") {
         return Err(ApiError::MethodNotAllowed);
     }
@@ -69,11 +76,12 @@ pub(crate) async fn serve(context: &Context) -> ApiResult<Reply> {
         let summary = summaries.get(&node_of(object))?;
         if *namespaced { pod_metrics(object, summary) } else { node_metrics(object, summary) }
     });
-    let mut items = items.collect::<Vec<Tree>>();
+    let (mut items, api_version) = (items.collect::<Vec<Tree>>(), format!("{GROUP}/{}", info.version));
+    items.iter_mut().for_each(|item| item["apiVersion"] = api_version.as_str().into());
     if info.path_name.is_empty() {
         let list = json!({
             "kind": format!("{kind}List"),
-            "apiVersion": format!("{GROUP}/{VERSION}"),
+            "apiVersion": api_version,
             "metadata": {},
             "items": items,
         });

@@ -220,17 +220,15 @@ fn subresource(kind: &Kind, sub: &SubresourceInfo) -> Tree {
 
 /// The entry of metrics.k8s.io, which has no kinds in the catalog.
 fn usage_group(context: &Context) -> Option<Tree> {
-    let version =
-        json!({"groupVersion": format!("{}/{}", usage::GROUP, usage::VERSION), "version": usage::VERSION});
-    is_usage_served(context)
-        .then(|| json!({"name": usage::GROUP, "preferredVersion": version, "versions": [version]}))
+    is_usage_served(context).then(|| group_entry(&(usage::GROUP, usage::versions(context).to_vec())))
 }
 
 /// `/apis/metrics.k8s.io/VERSION`.
 pub(super) fn usage_version(context: &Context, group: &str, version: &str) -> Option<Tree> {
     let entry = |(name, kind, namespaced): &(&str, &str, bool)| json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind, "verbs": ["get", "list"]});
     let resources: Vec<Tree> = usage::RESOURCES.iter().map(entry).collect();
-    let is_asked = group == usage::GROUP && version == usage::VERSION && is_usage_served(context);
+    let is_asked =
+        group == usage::GROUP && usage::versions(context).contains(&version) && is_usage_served(context);
     is_asked.then(|| {
         json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": format!("{group}/{version}"), "resources": resources})
     })
@@ -238,14 +236,16 @@ pub(super) fn usage_version(context: &Context, group: &str, version: &str) -> Op
 
 /// The group metrics.k8s.io in aggregated form.
 fn aggregated_usage(context: &Context) -> Option<Tree> {
-    let entry = |(name, kind, namespaced): &(&str, &str, bool)| {
-        let scope = if *namespaced { "Namespaced" } else { "Cluster" };
-        let kind = json!({"group": usage::GROUP, "version": usage::VERSION, "kind": kind});
-        json!({"resource": name, "responseKind": kind, "scope": scope, "singularResource": "", "verbs": ["get", "list"]})
-    };
-    let resources: Vec<Tree> = usage::RESOURCES.iter().map(entry).collect();
-    let version = json!({"version": usage::VERSION, "freshness": "Current", "resources": resources});
-    is_usage_served(context).then(|| json!({"metadata": {"name": usage::GROUP}, "versions": [version]}))
+    let versions = usage::versions(context).iter().map(|version| {
+        let resources = usage::RESOURCES.iter().map(|(name, kind, namespaced)| {
+            let scope = if *namespaced { "Namespaced" } else { "Cluster" };
+            let kind = json!({"group": usage::GROUP, "version": version, "kind": kind});
+            json!({"resource": name, "responseKind": kind, "scope": scope, "singularResource": "", "verbs": ["get", "list"]})
+        });
+        json!({"version": version, "freshness": "Current", "resources": resources.collect::<Tree>()})
+    });
+    is_usage_served(context)
+        .then(|| json!({"metadata": {"name": usage::GROUP}, "versions": versions.collect::<Tree>()}))
 }
 
 /// Whether this server answers for metrics.k8s.io itself, and no aggregated API server does.

@@ -163,6 +163,7 @@ async fn attempt(
     let mut errors = context.validating(kind, || {
         write::validate_create(&*kind.strategy, &context.empties.get().put_back(&tree))
     })?;
+    errors = context.catalog.gates.relax(&kind.resource, errors);
     if errors.is_empty() && tree::str_at(&tree, "metadata.name").len() > NAME_BYTES_MAX {
         errors.push(field::too_long(&field::Path::new("metadata.name"), NAME_BYTES_MAX));
     }

@@ -329,6 +329,7 @@ impl Update<'_> {
             write::review_update(&*kind.strategy, self.sub, &empties.put_back(&wanted), &self.old)
         })?;
         warnings.into_iter().for_each(|text| context.warnings.add(text));
+        let errors = context.catalog.gates.relax(&kind.resource, errors);
         if !errors.is_empty() {
             let (word, group) = kind.strategy.error_kind();
             return Err(ApiError::invalid(group, word, &context.info.path_name, &errors));

@@ -192,8 +192,7 @@ impl Kind {
         subresources: Vec<SubresourceInfo>,
     ) -> Self {
         let api_version = resource.api_version();
-        let stored_version =
-            shared_version(&resource.stored_as).map_or_else(|| api_version.clone(), str::to_owned);
+        let stored_version = shared_version(&resource).map_or_else(|| api_version.clone(), Cow::into_owned);
         Self {
             id: next_id(),
             group_resource: GroupResource::new(resource.group.clone(), resource.plural.clone()),
@@ -272,8 +271,15 @@ fn next_id() -> u32 {
 }
 
 /// The version in which a shared resource is stored.
-fn shared_version(stored_as: &str) -> Option<&'static str> {
-    SHARED.iter().find(|(name, _)| *name == stored_as).map(|(_, version)| *version)
+fn shared_version(resource: &Resource) -> Option<Cow<'static, str>> {
+    let Resource { group, plural, stored_as, .. } = resource;
+    let gated =
+        || kinds::gates::gate_of(group, plural).map(|(_, version)| format!("{group}/{version}").into());
+    SHARED
+        .iter()
+        .find(|(name, _)| name == stored_as)
+        .map(|(_, version)| Cow::Borrowed(*version))
+        .or_else(gated)
 }
 
 /// The start of the JSON of an object, up to the metadata object.
@@ -328,7 +334,9 @@ impl Catalog {
         let served = |strategy: &'static dyn Strategy| {
             let Resource { group, version, plural, .. } = strategy.resource();
             let known = self.find(group, version, plural).filter(|known| known.custom.is_none()).cloned();
-            gates.serves(group, version).then(|| known.or_else(|| Kind::built_in(strategy).map(Arc::new)))?
+            gates
+                .serves(strategy.resource())
+                .then(|| known.or_else(|| Kind::built_in(strategy).map(Arc::new)))?
         };
         let mut kinds: Vec<Arc<Kind>> = strategies.filter_map(served).collect();
         let built_in = kinds.len();
@@ -426,7 +434,7 @@ impl Catalog {
                     .map(|kind| &**kind)
                     .collect()
             }
-            None if shared_version(&kind.stored_as).is_some() => {
+            None if shared_version(&kind.resource).is_some() => {
                 self.kinds().iter().map(|other| &**other).collect()
             }
             None => Vec::new(),
@@ -498,14 +506,15 @@ pub fn priorities(group: &str, version: &str) -> Option<(i64, i64)> {
         "node.k8s.io" => 16300,
         "discovery.k8s.io" | "resource.k8s.io" => 16200,
         "flowcontrol.apiserver.k8s.io" => 16100,
-        "storagemigration.k8s.io" if version == "v1beta1" => 15800,
+        "storagemigration.k8s.io" if matches!(version, "v1beta1" | "v1") => 15800,
         _ => return None,
     };
     let of_version = match (group, version) {
         ("", _) => 1,
         ("autoscaling", "v2") => 30,
         ("scheduling.k8s.io", "v1alpha2") => 2,
-        ("storagemigration.k8s.io", _) => 9,
+        ("certificates.k8s.io" | "storagemigration.k8s.io", "v1beta1") => 9,
+        ("resource.k8s.io", "v1beta2") => 15,
         ("resource.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => 21,
         _ => 15,
     };

@@ -94,6 +94,13 @@ pub(super) static SUBRESOURCES: &[Row] = &[
         ("", "", "CertificateSigningRequest"),
         READ_WRITE,
     ),
+    sub(
+        "certificates.k8s.io",
+        "podcertificaterequests",
+        "status",
+        ("", "", "PodCertificateRequest"),
+        READ_WRITE,
+    ),
     sub("flowcontrol.apiserver.k8s.io", "flowschemas", "status", ("", "", "FlowSchema"), READ_WRITE),
     sub(
         "flowcontrol.apiserver.k8s.io",
@@ -105,6 +112,7 @@ pub(super) static SUBRESOURCES: &[Row] = &[
     sub("networking.k8s.io", "ingresses", "status", ("", "", "Ingress"), READ_WRITE),
     sub("networking.k8s.io", "servicecidrs", "status", ("", "", "ServiceCIDR"), READ_WRITE),
     sub("policy", "poddisruptionbudgets", "status", ("", "", "PodDisruptionBudget"), READ_WRITE),
+    sub("resource.k8s.io", "devicetaintrules", "status", ("", "", "DeviceTaintRule"), READ_WRITE),
     sub("resource.k8s.io", "resourceclaims", "status", ("", "", "ResourceClaim"), READ_WRITE),
     sub("scheduling.k8s.io", "podgroups", "status", ("", "", "PodGroup"), READ_WRITE),
     sub("storage.k8s.io", "volumeattachments", "status", ("", "", "VolumeAttachment"), READ_WRITE),

@@ -24,7 +24,7 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 30] = [
+pub const DEFAULTS: [(&str, &str); 31] = [
     ("acme", ""),
     ("api-audiences", ""),
     ("bind-node-names", "false"),
@@ -45,6 +45,7 @@ pub const DEFAULTS: [(&str, &str); 30] = [
     ("memory-limit", "8Gi"),
     (receivers::NOTIFY, ""),
     ("pod-security", ""),
+    ("preview", ""),
     images::SIZE,
     ("required-quotas", ""),
     ("service-account-issuer", ""),
@@ -161,7 +162,7 @@ impl Settings {
             "extend-token-expiration" => {
                 self.extends_tokens = value.parse().map_err(|_| "must be true or false")?
             }
-            "feature-gates" => self.gates = kinds::Gates::parse(value)?,
+            "feature-gates" => self.gates = self.gates.with_list(value)?,
             "history-age" => {
                 let age = value
                     .parse::<Span>()
@@ -193,6 +194,7 @@ impl Settings {
             }
             receivers::NOTIFY | receivers::HEARTBEAT => drop(receivers::Receiver::parse(name, value)?),
             "pod-security" => self.pod_security = PodSecurity::parse(value)?,
+            "preview" => self.gates.is_preview = is_preview(value)?,
             "pushed-images-size" => drop(images::size(value).ok_or("must be a size such as 20Gi")?),
             "required-quotas" => self.required_quotas = required_quotas::parse(value)?,
             "service-account-issuer" => self.tokens.set_issuers(value)?,
@@ -209,6 +211,14 @@ impl Settings {
             _ => return Err(unknown(name)),
         }
         Ok(())
+    }
+}
+
+fn is_preview(value: &str) -> Result<bool, String> {
+    match value {
+        "" => Ok(false),
+        kinds::gates::PREVIEW => Ok(true),
+        _ => Err(format!("must be {} or empty", kinds::gates::PREVIEW)),
     }
 }
 

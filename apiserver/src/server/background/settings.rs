@@ -38,10 +38,9 @@ async fn prepare(server: Arc<State>) {
 }
 
 async fn create_roles(server: &Arc<State>) {
-    let gates = server.catalog().gates;
-    let groups = gates.pod_groups.then(access::bootstrap::pod_group_objects);
-    let migrations = gates.migrations.then(access::bootstrap::migration_objects);
-    for object in groups.into_iter().chain(migrations).flatten() {
+    let gates = server.catalog().gates.enabled();
+    let objects = Vec::from_iter(gates.flat_map(|gate| access::bootstrap::objects_of(gate.roles)));
+    for object in objects {
         ensure(server, object).await;
     }
 }

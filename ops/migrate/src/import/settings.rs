@@ -156,21 +156,18 @@ fn gates(survey: &Survey, findings: &mut Findings) -> String {
     };
     let lists: Vec<String> = survey.servers().flat_map(of_host).collect();
     let own = survey.own_settings.get("feature-gates");
-    let mut all: Vec<&str> =
-        lists.iter().chain(own).flat_map(|list| list.split(',')).map(str::trim).collect();
-    all.extend(survey.has_pod_groups.then_some("GenericWorkload=true"));
-    all.extend(survey.has_migrations.then_some("StorageVersionMigrator=true"));
-    if all.contains(&"GenericWorkload=true") || all.contains(&"GangScheduling=true") {
-        all.extend(["GenericWorkload=true", "GangScheduling=true"]);
+    let entries = lists.iter().chain(own).flat_map(|list| list.split(',')).map(str::trim);
+    let mut enabled = survey.used_gates.clone();
+    for entry in std::collections::BTreeSet::from_iter(entries.filter(|entry| !entry.is_empty())) {
+        let (name, value) = entry.split_once('=').unwrap_or_default();
+        match (kinds::gates::GATES.iter().find(|gate| gate.name == name.trim()), value.trim().parse::<bool>())
+        {
+            (Some(gate), Ok(is_on)) => enabled.extend(is_on.then_some(gate.name)),
+            _ => findings.add(GATES, &[], Some(entry)),
+        }
     }
-    all.sort_unstable();
-    all.dedup();
-    let is_known = |gate: &&str| {
-        let with_pair = format!("{gate},GenericWorkload=true,GangScheduling=true");
-        apiserver::check_setting("feature-gates", &with_pair).is_ok()
-    };
-    let (known, others): (Vec<&str>, Vec<&str>) =
-        all.into_iter().filter(|gate| !gate.is_empty()).partition(is_known);
-    others.into_iter().for_each(|gate| findings.add(GATES, &[], Some(gate)));
-    known.into_iter().filter(|gate| gate.ends_with("=true")).collect::<Vec<_>>().join(",")
+    for gate in kinds::gates::GATES {
+        enabled.extend(gate.needs.filter(|_| enabled.contains(gate.name)));
+    }
+    Vec::from_iter(enabled.iter().map(|name| format!("{name}=true"))).join(",")
 }

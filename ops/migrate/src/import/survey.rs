@@ -71,8 +71,8 @@ pub(super) struct Survey {
     has_encrypting_flannel: bool,
     /// Whether a server of k3s or RKE2 runs etcd.
     pub(super) has_embedded_etcd: bool,
-    pub(super) has_pod_groups: bool,
-    pub(super) has_migrations: bool,
+    /// The feature gates without which some objects would not be served.
+    pub(super) used_gates: BTreeSet<&'static str>,
     /// The fixed and the other settings of a cluster that Kontiki has run before.
     pub(super) own_cluster: Value,
     pub(super) own_settings: BTreeMap<String, String>,
@@ -92,9 +92,10 @@ impl Survey {
             ("clusterroles.rbac.authorization.k8s.io", _) => {
                 self.has_role_of_oldest |= &*key.name == ROLE_OF_OLDEST
             }
-            ("podgroups.scheduling.k8s.io" | "workloads.scheduling.k8s.io", _) => self.has_pod_groups = true,
-            ("storageversionmigrations.storagemigration.k8s.io", _) => self.has_migrations = true,
-            _ => {}
+            (resource, _) => {
+                let (plural, group) = resource.split_once('.').unwrap_or_default();
+                self.used_gates.extend(kinds::gates::gate_of(group, plural).map(|(gate, _)| gate.name));
+            }
         }
     }
 

@@ -45,7 +45,8 @@ impl Server {
             .build()
             .expect("a runtime");
         let (client, wire) = runtime.block_on(serve());
-        let server = Self { runtime, client, bases: bases::all().expect("the bases"), wire };
+        let server =
+            Self { runtime, client, bases: bases::all(bases::Suite::Plain).expect("the bases"), wire };
         for base in bases::setup().expect("the setup") {
             let Target::Collection { path, .. } = &base.target else { continue };
             assert_eq!(

@@ -53,10 +53,26 @@ pub fn setup() -> Result<Vec<Base>> {
     read(&folder().join("bases").join(SETUP).with_extension("yaml"))
 }
 
+/// A set of bases with their recorded answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Suite {
+    /// Both servers have their defaults.
+    Plain,
+    /// Both servers have the feature gates of the preview.
+    Gated,
+}
+
+impl Suite {
+    pub fn folder(self) -> PathBuf {
+        if self == Self::Gated { folder().join("gated") } else { folder() }
+    }
+}
+
 /// All bases in the order of the files.
-pub fn all() -> Result<Vec<Base>> {
-    let mut files: Vec<PathBuf> =
-        std::fs::read_dir(folder().join("bases"))?.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
+pub fn all(suite: Suite) -> Result<Vec<Base>> {
+    let mut files: Vec<PathBuf> = std::fs::read_dir(suite.folder().join("bases"))?
+        .map(|entry| Ok(entry?.path()))
+        .collect::<Result<_>>()?;
     files.retain(|file| file.file_stem().is_some_and(|stem| stem != SETUP));
     files.sort();
     let bases = files.iter().map(|file| read(file)).collect::<Result<Vec<_>>>()?;

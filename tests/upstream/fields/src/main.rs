@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 use clap::Parser;
-use fields::bases::{self, Base};
+use fields::bases::{self, Base, Suite};
 use fields::compare::{self, Outcome};
 use fields::peer::Peer;
 use fields::record::{self, Accepted};
@@ -25,6 +25,9 @@ struct Options {
     /// Use only bases whose name (`RESOURCE/NAME`) matches this regular expression.
     #[arg(long)]
     bases: Option<Regex>,
+    /// Use the bases in the folder `gated`, and enable the feature gates of the preview in both servers.
+    #[arg(long)]
+    gated: bool,
     /// Record upstream's answers for the test.
     #[arg(long)]
     record: bool,
@@ -36,19 +39,25 @@ struct Options {
     against: Option<PathBuf>,
 }
 
+impl Options {
+    fn suite(&self) -> Suite {
+        if self.gated { Suite::Gated } else { Suite::Plain }
+    }
+}
+
 #[tokio::main]
 async fn main() -> Result<ExitCode> {
     let options = Options::parse();
-    let mut bases = bases::all()?;
+    let mut bases = bases::all(options.suite())?;
     let is_chosen = |id: &str| options.bases.as_ref().is_none_or(|wanted| wanted.is_match(id));
     bases.retain(|base| is_chosen(&base.id));
     let theirs = theirs(&options, &bases).await?;
     let began = Instant::now();
-    let peer = Peer::ours().await?;
+    let peer = Peer::ours(options.suite()).await?;
     let ours = round::play(&peer, &bases).await?;
     peer.stop().await;
     println!("ours: {} requests in {:.1} s", ours.len(), began.elapsed().as_secs_f64());
-    let accepted = record::accepted()?;
+    let accepted = record::accepted(options.suite())?;
     Ok(report(&compare::compare(&ours, &theirs, &accepted), &accepted))
 }
 
@@ -61,8 +70,8 @@ async fn theirs(options: &Options, bases: &[Base]) -> Result<Vec<Answered>> {
         answers.retain(|(id, _)| of_chosen(id));
         return Ok(answers);
     }
-    let Some(binaries) = upstream::folder() else { return record::kept(&of_chosen) };
-    let peer = Peer::upstream(&binaries)?;
+    let Some(binaries) = upstream::folder() else { return record::kept(options.suite(), &of_chosen) };
+    let peer = Peer::upstream(options.suite(), &binaries)?;
     let began = Instant::now();
     let answers = round::play(&peer, bases).await?;
     println!("upstream: {} requests in {:.1} s", answers.len(), began.elapsed().as_secs_f64());
@@ -71,7 +80,7 @@ async fn theirs(options: &Options, bases: &[Base]) -> Result<Vec<Answered>> {
         record::write(file, &answers)?;
     }
     if options.record {
-        record::keep(&answers)?;
+        record::keep(options.suite(), &answers)?;
     }
     Ok(answers)
 }

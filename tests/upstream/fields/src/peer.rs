@@ -14,6 +14,7 @@ use tests::upstream::Upstream;
 use tower::ServiceExt as _;
 
 use crate::answer::Answer;
+use crate::bases::Suite;
 use crate::case::Ask;
 
 /// A server.
@@ -34,16 +35,29 @@ pub enum Line {
 
 impl Peer {
     /// Starts our server in memory.
-    pub async fn ours() -> Result<Self> {
+    pub async fn ours(suite: Suite) -> Result<Self> {
         let store = Store::open(Options::in_memory(), Seams::system()).await?;
         let api = ApiServer::new(Config::new(Signer::generate()), store.clone());
         api.bootstrap().await;
+        if suite == Suite::Gated {
+            enable_preview(&api).await?;
+        }
         Ok(Self::Ours { api, store })
     }
 
     /// Starts upstream's etcd and API server from a folder with their programs.
-    pub fn upstream(binaries: &std::path::Path) -> Result<Self> {
-        let processes = Upstream::serve(binaries)?;
+    pub fn upstream(suite: Suite, binaries: &std::path::Path) -> Result<Self> {
+        let (mut gates, mut flags) = (kinds::Gates::default(), Vec::new());
+        gates.is_preview = suite == Suite::Gated;
+        for gate in gates.enabled() {
+            flags.push(format!("--feature-gates={}=true", gate.name));
+            flags.extend(
+                gate.resources.iter().map(|(group, version, plural)| {
+                    format!("--runtime-config={group}/{version}/{plural}=true")
+                }),
+            );
+        }
+        let processes = Upstream::serve_with(binaries, "", &flags)?;
         let access = Box::new(Access::read(&processes.kubeconfig)?);
         Ok(Self::Upstream { processes, access })
     }
@@ -71,6 +85,22 @@ impl Peer {
             Self::Upstream { processes, .. } => drop(processes),
         }
     }
+}
+
+async fn enable_preview(api: &ApiServer) -> Result<()> {
+    let send =
+        |request| api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "fields").oneshot(request);
+    let settings = json_tree::json!({"metadata": {"name": "kontiki-settings"}, "data": {"preview": kinds::gates::PREVIEW}});
+    let request = Request::post("/api/v1/namespaces/kube-system/configmaps")
+        .header(header::CONTENT_TYPE, "application/json");
+    anyhow::ensure!(
+        send(request.body(Body::from(settings.to_string()))?).await?.status() == 201,
+        "the setting is refused"
+    );
+    while send(Request::get("/apis/storagemigration.k8s.io/v1").body(Body::empty())?).await?.status() != 200 {
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    Ok(())
 }
 
 impl Line {

@@ -14,7 +14,7 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use regex::Regex;
 
-use crate::bases;
+use crate::bases::Suite;
 use crate::round::Answered;
 
 /// A row of `accepted.tsv`: a pattern of cases that may differ, and the reason.
@@ -32,8 +32,8 @@ impl Accepted {
     }
 }
 
-pub fn accepted() -> Result<Vec<Accepted>> {
-    let text = std::fs::read_to_string(bases::folder().join("accepted.tsv"))?;
+pub fn accepted(suite: Suite) -> Result<Vec<Accepted>> {
+    let text = std::fs::read_to_string(suite.folder().join("accepted.tsv"))?;
     let rows = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     rows.map(|row| {
         let (pattern, reason) = row.split_once('\t').with_context(|| format!("two columns in {row}"))?;
@@ -44,8 +44,8 @@ pub fn accepted() -> Result<Vec<Accepted>> {
 }
 
 /// Records upstream's answers without the objects, and removes the files of resources that are no longer served.
-pub fn keep(answers: &[Answered]) -> Result<()> {
-    let folder = bases::folder().join("answers");
+pub fn keep(suite: Suite, answers: &[Answered]) -> Result<()> {
+    let folder = suite.folder().join("answers");
     std::fs::create_dir_all(&folder)?;
     for entry in std::fs::read_dir(&folder)? {
         std::fs::remove_file(entry?.path())?;
@@ -64,9 +64,9 @@ pub fn keep(answers: &[Answered]) -> Result<()> {
 }
 
 /// Returns upstream's recorded answers for the selected cases.
-pub fn kept(wanted: &dyn Fn(&str) -> bool) -> Result<Vec<Answered>> {
+pub fn kept(suite: Suite, wanted: &dyn Fn(&str) -> bool) -> Result<Vec<Answered>> {
     let mut answers = Vec::new();
-    for entry in std::fs::read_dir(bases::folder().join("answers"))? {
+    for entry in std::fs::read_dir(suite.folder().join("answers"))? {
         answers.extend(read(&entry?.path())?);
     }
     answers.retain(|(id, _)| wanted(id));

@@ -1,4 +1,4 @@
-//! Drops fields that are behind disabled feature gates, unless the stored object already uses them.
+//! Drops fields that are behind feature gates which cannot be enabled, unless the stored object already uses them.
 //!
 //! Upstream: `pkg/api/pod`.
 
@@ -15,14 +15,6 @@ pub(crate) fn drop_disabled(owner: &mut Value, old: Option<&Value>) {
         return;
     }
     let old_spec = &old["spec"];
-    for source in ["clusterTrustBundle", "podCertificate"] {
-        let is_given = projections(&owner["spec"]).any(|projection| projection.get(source).is_some());
-        if is_given && !projections(old_spec).any(|projection| at(projection, source).is_some()) {
-            change_items(owner, "spec.volumes", |volume| {
-                change_items(volume, "projected.sources", |projection| drop(remove(projection, source)));
-            });
-        }
-    }
     let is_given = each(&owner["spec"]).any(|container| container["lifecycle"].get("stopSignal").is_some());
     if is_given && !each(old_spec).any(|container| at(container, "lifecycle.stopSignal").is_some()) {
         change_at(owner, "spec", |spec| change_each(spec, drop_stop_signal));
@@ -55,10 +47,6 @@ fn mounts_in_status(pod: &Value) -> impl Iterator<Item = &Value> {
         .into_iter()
         .flat_map(|list| list_at(pod, list))
         .flat_map(|status| list_at(status, "volumeMounts"))
-}
-
-fn projections(spec: &Value) -> impl Iterator<Item = &Value> {
-    list_at(spec, "volumes").iter().flat_map(|volume| list_at(volume, "projected.sources"))
 }
 
 fn drop_stop_signal(container: &mut Value) {

@@ -60,7 +60,9 @@ fn custom(catalog: &Catalog) -> impl Iterator<Item = (&str, &str)> {
 }
 
 fn is_permanent(group: &str, version: &str) -> bool {
-    priorities(group, version).is_some() && kinds::Gates::default().serves(group, version)
+    let mut resources = kinds::resource::catalogue().iter();
+    let is_gated = |resource| !kinds::Gates::default().serves(resource);
+    resources.any(|resource| resource.group == group && resource.version == version && !is_gated(resource))
 }
 
 fn built_in(catalog: &Catalog) -> Vec<Tree> {

@@ -3,6 +3,7 @@
 use json_tree::Value;
 
 use super::{downward_item, file_mode, key_to_path};
+use crate::certificates::{pod_request, signer_name};
 use crate::core::pod::internal;
 use crate::core::pod::validate::Options;
 use crate::core::pod::validate::mounts::unreserved_path;
@@ -107,7 +108,7 @@ fn trust_bundle<'a>(bundle: &'a Value, path: &Path, files: &mut Files<'a>) -> Er
             if signer.is_empty() {
                 errors.push(field::required(&path.child("signerName"), "must be a valid signer name"));
             }
-            errors.extend(signer_name(signer, &path.child("signerName")));
+            errors.extend(signer_name::validate(signer, &path.child("signerName")));
             let path = path.child("labelSelector");
             errors.extend(validate_label_selector(bundle, "labelSelector", Leniency::default(), &path));
         }
@@ -139,33 +140,16 @@ fn bundle_name(bundle: &Value, name: &str, path: &Path) -> Errors {
     errors
 }
 
-/// Validates the name of a signer, which has the form `domain/path`.
-fn signer_name(name: &str, path: &Path) -> Errors {
-    match name.split_once('/') {
-        None => field::invalid(
-            path,
-            name,
-            "must be a fully qualified domain and path of the form 'example.com/signer-name'",
-        )
-        .into(),
-        Some((domain, rest)) => {
-            let mut errors = field::invalid_each(path, name, dns_subdomain(domain));
-            errors.extend(field::invalid_each(path, name, dns_subdomain(rest)));
-            errors
-        }
-    }
-}
-
 fn pod_certificate<'a>(certificate: &'a Value, path: &Path, files: &mut Files<'a>) -> Errors {
     const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
-    let mut errors = signer_name(str_at(certificate, "signerName"), &path.child("signerName"));
+    let mut errors = signer_name::validate(str_at(certificate, "signerName"), &path.child("signerName"));
+    errors.extend(pod_request::annotation_errors(certificate, "userAnnotations", path));
     let key_type = str_at(certificate, "keyType");
     if !KEY_TYPES.contains(&key_type) {
         errors.push(field::not_supported(&path.child("keyType"), key_type, &KEY_TYPES));
     }
     if let Some(seconds) = int_at(certificate, "maxExpirationSeconds") {
-        let max =
-            if str_at(certificate, "signerName").starts_with("kubernetes.io/") { 86_400 } else { 7_862_400 };
+        let max = pod_request::seconds_max(str_at(certificate, "signerName"));
         let path = path.child("maxExpirationSeconds");
         if seconds < 3600 {
             let text = "if provided, maxExpirationSeconds must be >= 3600";

@@ -1,0 +1,109 @@
+//! The `v1` of the kinds that the next release makes stable. It has the rules and the stored objects of the beta version.
+
+use std::sync::LazyLock;
+
+use json_tree::Value;
+
+use crate::field::{self, Errors, Path};
+use crate::tree::{remove, str_at};
+use crate::{Column, Resource, Strategy, Subresource, certificates, resource_claims, storage};
+
+struct Promoted {
+    resource: &'static Resource,
+    beta: &'static dyn Strategy,
+}
+
+pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
+    static ALL: LazyLock<Vec<Promoted>> = LazyLock::new(|| {
+        let all = [certificates::strategies(), resource_claims::strategies(), storage::strategies()].concat();
+        let promote = |beta: &'static dyn Strategy| {
+            let Resource { group, version, plural, .. } = beta.resource();
+            let resource = Resource::find(group, "v1", plural).filter(|_| version != "v1")?;
+            Some(Promoted { resource, beta })
+        };
+        all.into_iter().filter_map(promote).collect()
+    });
+    ALL.iter().map(|promoted| promoted as &dyn Strategy).collect()
+}
+
+impl Promoted {
+    /// The only kind that has lost fields.
+    fn is_certificate_request(&self) -> bool {
+        self.resource.plural == "podcertificaterequests"
+    }
+}
+
+impl Strategy for Promoted {
+    fn resource(&self) -> &Resource {
+        self.resource
+    }
+
+    fn default(&self, obj: &mut Value) {
+        self.beta.default(obj);
+    }
+
+    fn prepare_create(&self, obj: &mut Value) {
+        self.beta.prepare_create(obj);
+    }
+
+    fn prepare_update(&self, sub: Subresource, new: &mut Value, old: &Value) {
+        self.beta.prepare_update(sub, new, old);
+    }
+
+    fn stamp(&self, sub: Subresource, new: &mut Value, old: Option<&Value>, now: &str) {
+        self.beta.stamp(sub, new, old, now);
+    }
+
+    fn validate(&self, obj: &Value) -> Errors {
+        self.beta.validate(obj)
+    }
+
+    fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
+        if self.is_certificate_request() && str_at(old, "spec.stubPKCS10Request").is_empty() {
+            let text = "the request has a pkixPublicKey, which v1 would lose; update it in v1beta1";
+            return field::forbidden(&Path::new("spec"), text).into();
+        }
+        self.beta.validate_update(sub, new, old)
+    }
+
+    fn from_stored(&self, mut stored: Value) -> Value {
+        if self.is_certificate_request() {
+            remove(&mut stored, "spec.pkixPublicKey");
+            remove(&mut stored, "spec.proofOfPossession");
+        }
+        stored
+    }
+
+    fn to_stored(&self, mut obj: Value) -> Value {
+        // The beta version prints them also if they are empty.
+        if self.is_certificate_request() && obj["spec"].is_object() {
+            obj["spec"]["pkixPublicKey"] = Value::Null;
+            obj["spec"]["proofOfPossession"] = Value::Null;
+        }
+        obj
+    }
+
+    fn columns(&self) -> &[Column] {
+        self.beta.columns()
+    }
+
+    fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
+        self.beta.row(obj, now)
+    }
+
+    fn selectable(&self) -> &'static [&'static str] {
+        self.beta.selectable()
+    }
+
+    fn attributes(&self, obj: &Value) -> Vec<(&str, String)> {
+        self.beta.attributes(obj)
+    }
+
+    fn allow_unconditional_update(&self) -> bool {
+        self.beta.allow_unconditional_update()
+    }
+
+    fn returns_deleted_object(&self) -> bool {
+        self.beta.returns_deleted_object()
+    }
+}
