@@ -322,7 +322,7 @@ fn start(
     if wanted(Controller::HorizontalPodAutoscaler) {
         autoscaler::start(&mut starter);
     }
-    start_gated(&mut starter, &pods, &wanted);
+    start_gated(&mut starter, options, &pods, &wanted);
     start_uptime(&mut starter, options);
     starter.follow(&nodes, Source::all(&resources::NODES));
     starter.spawn(options.pods.follow(&pods, starter.reader.clone(), starter.cancel.clone()));
@@ -359,13 +359,27 @@ fn start_accounts(
     }
 }
 
-fn start_gated(starter: &mut Starter<'_>, pods: &Cache<views::Pod>, wanted: &dyn Fn(Controller) -> bool) {
+fn start_gated(
+    starter: &mut Starter<'_>,
+    options: &Options,
+    pods: &Cache<views::Pod>,
+    wanted: &dyn Fn(Controller) -> bool,
+) {
     let gated = gated::GatedResources::default();
     if wanted(Controller::PodGroupProtection) {
         protection::start_groups(starter, &gated, pods);
     }
     if wanted(Controller::StorageVersionMigrator) {
         migration::start(starter, &gated);
+    }
+    if wanted(Controller::ResourceClaim) {
+        claims::start(starter, &gated, pods);
+    }
+    if wanted(Controller::Certificates) {
+        certificates::pods::start(starter, &gated);
+    }
+    if wanted(Controller::RootCa) {
+        certificates::bundle::start(starter, &gated, options.root_ca_pem.clone());
     }
     gated.start(starter);
 }
@@ -404,9 +418,6 @@ fn start_storage(
     }
     if wanted(Controller::AttachDetach) {
         attachments::start(starter, storage, pods, nodes);
-    }
-    if wanted(Controller::ResourceClaim) {
-        claims::start(starter, pods);
     }
     let needs_volumes = wanted(Controller::AttachDetach)
         || wanted(Controller::StorageProtection)

@@ -72,6 +72,12 @@ pub(crate) static MIGRATIONS: Resource = Resource::cluster(
     "storageversionmigrations",
     "StorageVersionMigration",
 );
+pub(crate) static TAINT_RULES: Resource =
+    Resource::cluster("resource.k8s.io", "v1beta2", "devicetaintrules", "DeviceTaintRule");
+pub(crate) static TRUST_BUNDLES: Resource =
+    Resource::cluster("certificates.k8s.io", "v1beta1", "clustertrustbundles", "ClusterTrustBundle");
+pub(crate) static POD_CERTIFICATE_REQUESTS: Resource =
+    Resource::namespaced("certificates.k8s.io", "v1beta1", "podcertificaterequests", "PodCertificateRequest");
 pub(crate) static API_SERVICES: Resource =
     Resource::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
 pub(crate) static DEFINITIONS: Resource =

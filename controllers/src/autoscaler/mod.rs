@@ -12,6 +12,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod view;
+mod zero;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -137,7 +138,7 @@ impl Autoscalers {
         status.forget_metrics();
         let now = runtime::clock::now();
         self.history(scaler, |history| history.begin(current, now));
-        if current == 0 {
+        if current == 0 && !zero::is_intended(&scaler.tree) {
             let text = "scaling is disabled since the replica count of the target is zero";
             status.set("ScalingActive", false, "ScalingDisabled", text);
             status.counts(0, 0);
@@ -163,10 +164,11 @@ impl Autoscalers {
             status.verdict("ScalingLimited", limited.limited);
             (limited.replicas, reason, proposed.failure)
         };
-        if wanted != current {
+        if wanted != current && (wanted > 0 || zero::is_intended(&scaler.tree)) {
             self.rescale(scaler, (&resource, &scale), (wanted, &reason), status).await?;
             self.history(scaler, |history| history.changed(wanted - current, spec.behavior.as_ref(), now));
         }
+        zero::note(&scaler.tree, wanted, status);
         status.counts(current, wanted);
         failure.map_or(Ok(()), Err)
     }

@@ -100,6 +100,9 @@ pub(super) fn propose_total(
     tolerance: Tolerance,
 ) -> Result<i32, String> {
     let ratio = ratio(value, target);
+    if current == 0 {
+        return Ok(scaled(ratio, 1));
+    }
     if tolerance.covers(ratio) {
         return Ok(current);
     }

@@ -5,7 +5,9 @@
 //! Upstream: `pkg/controller/certificates/approver`, `pkg/controller/certificates/signer`,
 //! `pkg/controller/certificates/cleaner`.
 
+pub(crate) mod bundle;
 mod plan;
+pub(crate) mod pods;
 
 use std::fmt;
 use std::sync::Arc;

@@ -12,13 +12,14 @@ use runtime::{Cache, Source};
 
 use self::plan::Claim;
 pub(crate) use self::plan::{EXTENDED, FINALIZER, generated_name, owned_by};
+use crate::gated::GatedResources;
 use crate::views::Pod;
 use crate::{Starter, resources};
 
-pub(crate) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>) {
+pub(crate) fn start(starter: &mut Starter<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
     let claims = Cache::<Claim>::new();
     templates::start(starter, pods, &claims);
     release::start(starter, pods, &claims);
-    taints::start(starter, pods, &claims);
+    taints::start(starter, gated, pods, &claims);
     starter.follow(&claims, Source::all(&resources::RESOURCE_CLAIMS));
 }

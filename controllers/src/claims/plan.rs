@@ -114,20 +114,24 @@ pub(super) fn device<'a>(result: &Value, slices: &[&'a Value]) -> Option<&'a Val
 /// When the taints of a device evict the pods that use it with this allocation. `None` if they may stay.
 /// A toleration begins again when an outage has ended.
 pub(super) fn evict_at(result: &Value, device: &Value, outage_ended: Timestamp) -> Option<Timestamp> {
-    let taints = list_at(device, "taints").iter().filter(|taint| taint["effect"] == "NoExecute");
-    let times = taints.filter_map(|taint| {
-        let added: Timestamp = str_at(taint, "timeAdded").parse().unwrap_or(Timestamp::UNIX_EPOCH);
-        let mut limits = Vec::new();
-        for toleration in
-            list_at(result, "tolerations").iter().filter(|toleration| tolerates_device(toleration, taint))
-        {
-            limits.push(toleration["tolerationSeconds"].as_i64()?);
-        }
-        let shortest = limits.into_iter().min().unwrap_or(0).max(0);
-        let start = if shortest > 0 { added.max(outage_ended) } else { added };
-        start.checked_add(SignedDuration::from_secs(shortest)).ok()
-    });
-    times.min()
+    list_at(device, "taints").iter().filter_map(|taint| taint_evicts_at(result, taint, outage_ended)).min()
+}
+
+/// Like [`evict_at`], for one taint.
+pub(super) fn taint_evicts_at(result: &Value, taint: &Value, outage_ended: Timestamp) -> Option<Timestamp> {
+    if taint["effect"] != "NoExecute" {
+        return None;
+    }
+    let added: Timestamp = str_at(taint, "timeAdded").parse().unwrap_or(Timestamp::UNIX_EPOCH);
+    let mut limits = Vec::new();
+    for toleration in
+        list_at(result, "tolerations").iter().filter(|toleration| tolerates_device(toleration, taint))
+    {
+        limits.push(toleration["tolerationSeconds"].as_i64()?);
+    }
+    let shortest = limits.into_iter().min().unwrap_or(0).max(0);
+    let start = if shortest > 0 { added.max(outage_ended) } else { added };
+    start.checked_add(SignedDuration::from_secs(shortest)).ok()
 }
 
 #[cfg(test)]

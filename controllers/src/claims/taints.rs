@@ -1,8 +1,12 @@
-//! Deletes the pods that use a device with a `NoExecute` taint which their claim does not tolerate.
+//! Deletes the pods that use a device with a `NoExecute` taint which their claim does not tolerate. The taint comes from the
+//! driver or from a DeviceTaintRule.
 //!
 //! Upstream: `pkg/controller/devicetainteviction`.
 
-use std::sync::Arc;
+mod progress;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api_objects::tree::{list_at, str_at};
 use jiff::Timestamp;
@@ -14,9 +18,11 @@ use runtime::{
 
 use super::plan::{self, Claim};
 use crate::Starter;
-use crate::resources::{PODS, RESOURCE_SLICES};
+use crate::gated::GatedResources;
+use crate::resources::{PODS, RESOURCE_SLICES, TAINT_RULES};
 use crate::uptime::Uptime;
 use crate::views::Pod;
+use crate::views::taint_rule::{self, TaintRule};
 use crate::views::tree::{Index, Indexed};
 
 /// Finds the slices by their pool.
@@ -28,6 +34,9 @@ impl Index for SliceIndex {
     }
 }
 
+/// By the name of a rule, its uid and the number of pods that it has evicted.
+type Evicted = BTreeMap<String, (String, usize)>;
+
 struct Taints {
     client: Client,
     recorder: Recorder,
@@ -35,9 +44,18 @@ struct Taints {
     claims: Cache<Claim>,
     slices: Cache<Indexed<SliceIndex>>,
     uptime: Uptime,
+    rules: Cache<TaintRule>,
+    /// The rules whose status may have changed.
+    progress: Queue,
+    evicted: Mutex<Evicted>,
 }
 
-pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache<Claim>) {
+pub(super) fn start(
+    starter: &mut Starter<'_>,
+    gated: &GatedResources,
+    pods: &Cache<Pod>,
+    claims: &Cache<Claim>,
+) {
     let (queue, slices) = (Queue::new(), Cache::<Indexed<SliceIndex>>::new());
     let (changed, all) = (queue.clone(), claims.clone());
     let on_pool =
@@ -61,14 +79,37 @@ pub(super) fn start(starter: &mut Starter<'_>, pods: &Cache<Pod>, claims: &Cache
     starter.follow(&slices, Source::all(&RESOURCE_SLICES));
     let client = starter.client("device-taint-eviction-controller");
     let recorder = starter.recorder(&client, "device-taint-eviction-controller");
-    let ready = vec![pods.synced(), claims.synced(), slices.synced()];
-    let uptime = starter.uptime.clone();
-    starter.work(
-        Arc::new(Taints { client, recorder, pods: pods.clone(), claims: claims.clone(), slices, uptime }),
-        queue,
-        1,
-        ready,
-    );
+    let (rules, progress) = (Cache::<TaintRule>::new(), Queue::new());
+    let (changed, reported, all) = (queue.clone(), progress.clone(), claims.clone());
+    rules.on_change(move |change| {
+        let version = |rule: &Arc<TaintRule>| (rule.metadata.uid.clone(), rule.metadata.generation);
+        if change.old.map(version) != change.new.map(version) {
+            within_reach(&change.latest().tree, &all)
+                .iter()
+                .for_each(|claim| changed.add(claim.metadata.key()));
+            reported.add(change.latest().metadata.key());
+        }
+    });
+    gated.follow(starter, &rules, &TAINT_RULES);
+    let (pods, claims, uptime, evicted) =
+        (pods.clone(), claims.clone(), starter.uptime.clone(), Mutex::default());
+    let taints =
+        Arc::new(Taints { client, recorder, pods, claims, slices, uptime, rules, progress, evicted });
+    let ready = || vec![taints.pods.synced(), taints.claims.synced(), taints.slices.synced()];
+    starter.work(taints.clone(), queue, 1, ready());
+    starter.work(Arc::new(progress::Progress(taints.clone())), taints.progress.clone(), 1, ready());
+}
+
+/// The claims or slices that may have a device which the rule selects.
+fn within_reach<I: Index>(rule: &Value, objects: &Cache<Indexed<I>>) -> Vec<Arc<Indexed<I>>> {
+    match ["driver", "pool"].map(|part| rule["spec"]["deviceSelector"][part].as_str()) {
+        [Some(driver), Some(pool)] => objects.group(&plan::pool(driver, pool)),
+        _ => objects.all(),
+    }
+}
+
+fn results(claim: &Claim) -> std::slice::Iter<'_, Value> {
+    list_at(&claim.tree, "status.allocation.devices.results").iter()
 }
 
 impl Reconcile for Taints {
@@ -78,34 +119,62 @@ impl Reconcile for Taints {
 
     async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let Some(claim) = self.claims.get(key) else { return Ok(Next::Change) };
-        let results = list_at(&claim.tree, "status.allocation.devices.results").iter();
-        let Some(at) = results.filter_map(|result| self.evict_at(result)).min() else {
-            return Ok(Next::Change);
-        };
-        let left = at.duration_since(runtime::clock::now());
-        if left.is_positive() {
-            return Ok(Next::After(left.unsigned_abs()));
+        let now = runtime::clock::now();
+        let outage_ended = now - self.uptime.began().elapsed();
+        let (mut times, mut causes) = (Vec::new(), BTreeSet::new());
+        for result in results(&claim) {
+            times.extend(self.evict_at(result, outage_ended));
+            for rule in taint_rule::of_device(&self.rules, taint_rule::allocated(result)) {
+                let Some(at) = plan::taint_evicts_at(result, &rule.tree["spec"]["taint"], outage_ended)
+                else {
+                    continue;
+                };
+                self.progress.add_after(rule.metadata.key(), progress::PERIOD);
+                causes.extend((at <= now).then(|| (rule.metadata.name.clone(), rule.metadata.uid.clone())));
+                times.push(at);
+            }
+        }
+        let Some(at) = times.into_iter().min() else { return Ok(Next::Change) };
+        if at > now {
+            return Ok(Next::After(at.duration_since(now).unsigned_abs()));
         }
         // A pod that cannot be deleted does not keep the others on the device.
         let mut evicted = Ok(());
-        for user in plan::users(&claim.tree).collect::<Vec<_>>() {
-            let pod = self.pods.get(&Key::new(key.namespace.as_str(), str_at(user, "name")));
-            if let Some(pod) = pod.filter(|pod| {
-                user["uid"] == pod.metadata.uid && pod.active() && !pod.spec.node_name.is_empty()
-            }) {
-                evicted = evicted.and(self.evict(&pod).await);
-            }
+        for pod in self.users(&claim) {
+            evicted = evicted.and(self.evict(&pod).await.inspect(|()| self.count_eviction(&causes)));
         }
         evicted.map(|()| Next::Change)
     }
 }
 
 impl Taints {
-    fn evict_at(&self, result: &Value) -> Option<Timestamp> {
+    fn evict_at(&self, result: &Value, outage_ended: Timestamp) -> Option<Timestamp> {
         let slices = self.slices.group(&plan::pool(str_at(result, "driver"), str_at(result, "pool")));
         let slices: Vec<&Value> = slices.iter().map(|slice| &slice.tree).collect();
-        let outage_ended = runtime::clock::now() - self.uptime.began().elapsed();
         plan::evict_at(result, plan::device(result, &slices)?, outage_ended)
+    }
+
+    /// The pods that run with the devices of a claim.
+    fn users(&self, claim: &Claim) -> Vec<Arc<Pod>> {
+        let users = plan::users(&claim.tree).filter_map(|user| {
+            let pod = self.pods.get(&Key::new(claim.metadata.namespace.as_str(), str_at(user, "name")));
+            pod.filter(|pod| {
+                user["uid"] == pod.metadata.uid && pod.active() && !pod.spec.node_name.is_empty()
+            })
+        });
+        users.collect()
+    }
+
+    fn count_eviction(&self, rules: &BTreeSet<(String, String)>) {
+        for (name, uid) in rules {
+            let before = self.evicted().get(name).filter(|known| known.0 == *uid).map_or(0, |known| known.1);
+            self.evicted().insert(name.clone(), (uid.clone(), before + 1));
+            self.progress.add_after(Key::new("", name), progress::PERIOD);
+        }
+    }
+
+    fn evicted(&self) -> MutexGuard<'_, Evicted> {
+        self.evicted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn evict(&self, pod: &Pod) -> Result<(), kube::Error> {

@@ -1,21 +1,28 @@
 //! Fills the scheduler's snapshot from the API server, and retries the pods that a change may help.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use runtime::{Cache, Client, Key, Object, Resource, Source, View as _};
 use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::devices::rules;
 use super::devices::slice::Slice;
 use super::queue::ClusterEvent;
 use super::storage::{self, Storage};
 use super::view::{Attachment, Budget, Node};
 use super::{Scheduler, State};
+use crate::views::taint_rule::TaintRule;
 use crate::views::{Named, Service};
 use crate::volumes::plan;
 use crate::{DecodedPods, resources};
+
+/// After this time, the pods without devices no longer wait for the DeviceTaintRules.
+const RULES_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Tasks, and futures that end when the first lists have been read.
 type StartedWatches = (Vec<JoinHandle<()>>, Vec<BoxFuture<'static, ()>>);
@@ -137,8 +144,36 @@ impl Watches<'_> {
         }));
     }
 
+    fn taint_rules(&mut self, has_devices: Arc<Notify>) {
+        let retry = |state: &mut State| state.pending.on_event(ClusterEvent::Devices, runtime::clock::now());
+        let cache = self.cache::<TaintRule>(move |state, _, _| retry(state));
+        self.scheduler.lock().snapshot.devices.rules =
+            rules::Rules { cache: cache.clone(), are_unknown: true };
+        let (scheduler, known) = (Arc::downgrade(self.scheduler), CancellationToken::new());
+        let first = known.clone().cancelled_owned();
+        self.started.1.push(Box::pin(async move {
+            tokio::time::timeout(RULES_WAIT_MAX, first).await.unwrap_or_default()
+        }));
+        let set_known = move |are_known: bool| {
+            let Some(scheduler) = scheduler.upgrade() else { return };
+            let mut state = scheduler.lock();
+            if std::mem::replace(&mut state.snapshot.devices.rules.are_unknown, !are_known) && are_known {
+                retry(&mut state);
+                scheduler.changed.notify_one();
+                known.cancel();
+            }
+        };
+        let (client, cancel) = (self.client.clone(), self.cancel.clone());
+        self.started.0.push(tokio::spawn(async move {
+            cancel.run_until_cancelled(rules::follow(cache, client, &has_devices, set_known)).await;
+        }));
+    }
+
     fn devices(&mut self) {
-        self.put::<Slice>(&resources::RESOURCE_SLICES, |state, key, slice| {
+        let has_devices = Arc::new(Notify::new());
+        self.taint_rules(has_devices.clone());
+        self.put::<Slice>(&resources::RESOURCE_SLICES, move |state, key, slice| {
+            has_devices.notify_one();
             state.snapshot.devices.set_slice(&key.name, slice);
             state.pending.on_event(ClusterEvent::Devices, runtime::clock::now());
         });

@@ -87,9 +87,15 @@ impl Api {
         let (parts, body) = request.into_parts();
         let body: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
         let mut words: Vec<&str> =
-            parts.uri.path().split('/').skip_while(|word| !word.starts_with("v1")).skip(1).collect();
+            parts.uri.path().split('/').skip_while(|word| !word.starts_with('v')).skip(1).collect();
         if words.len() > 2 && words[0] == "namespaces" {
             words.drain(..2);
+        }
+        if words.is_empty() {
+            // Discovery lists the resources that have objects.
+            let resources =
+                Vec::from_iter(self.0.borrow().objects.keys().map(|(name, _)| json!({ "name": name })));
+            return (200, json!({ "resources": resources }).to_string());
         }
         let (resource, name) = (words[0], words.get(1).copied().unwrap_or(str_at(&body, "metadata.name")));
         let mut query = parts.uri.query().unwrap_or_default().split('&');

@@ -9,6 +9,7 @@ mod housekeeping;
 mod node_writes;
 mod nodes;
 mod owners;
+mod preview;
 mod quota;
 mod spy;
 mod volumes;

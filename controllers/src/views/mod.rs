@@ -7,6 +7,7 @@ pub(crate) mod node;
 pub(crate) mod pod;
 pub(crate) mod service;
 pub(crate) mod sets;
+pub(crate) mod taint_rule;
 pub(crate) mod tree;
 mod with_text;
 mod with_tree;

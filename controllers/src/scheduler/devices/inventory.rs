@@ -24,6 +24,7 @@ const CLASS_RESOURCE: &str = "deviceclass.resource.kubernetes.io/";
 #[derive(Debug, Default)]
 pub(crate) struct Inventory {
     pub(crate) classes: BTreeMap<Key, Arc<Object>>,
+    pub(crate) rules: super::rules::Rules,
     claims: BTreeMap<Key, Arc<Object>>,
     slices: BTreeMap<String, Arc<Slice>>,
     pools: BTreeMap<PoolId, Pool>,

@@ -12,6 +12,7 @@ mod extended;
 pub(super) mod inventory;
 mod request;
 mod result;
+pub(crate) mod rules;
 mod search;
 pub(super) mod slice;
 

@@ -8,7 +8,8 @@ use runtime::Key;
 
 use super::capacity;
 use super::inventory::{Inventory, Object};
-use super::slice::{Device, Selector};
+use super::rules::Rules;
+use super::slice::{Device, PoolId, Selector};
 use crate::views::pod::tolerates_device;
 
 /// One entry of `spec.devices.requests`.
@@ -98,11 +99,13 @@ impl<'a> Alternative<'a> {
         Ok(self.capacity.is_null() || capacity::suffices(&device.tree["capacity"], &self.capacity))
     }
 
-    pub(super) fn tolerates(&self, device: &Device) -> bool {
-        list_at(&device.tree, "taints").iter().all(|taint| {
+    pub(super) fn tolerates(&self, (driver, pool): &PoolId, device: &Device, rules: &Rules) -> bool {
+        let is_tolerated = |taint: &Value| {
             !matches!(str_at(taint, "effect"), "NoSchedule" | "NoExecute")
                 || self.tolerations.iter().any(|toleration| tolerates_device(toleration, taint))
-        })
+        };
+        list_at(&device.tree, "taints").iter().all(is_tolerated)
+            && rules.allow([driver, pool, &device.name], is_tolerated)
     }
 
     /// Whether a constraint or a configuration of the claim applies to this alternative.

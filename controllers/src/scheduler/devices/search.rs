@@ -11,6 +11,7 @@ use json_tree::Value;
 use super::capacity::{self, ConsumedCapacity, amount, entries};
 use super::inventory::{Inventory, Pool};
 use super::request::{Alternative, Request};
+use super::rules::Rules;
 use super::slice::{Device, PoolId};
 use crate::scheduler::view::Node;
 
@@ -28,6 +29,7 @@ const POD_RETREATS_MAX: usize = 200_000;
 pub(super) struct CandidateDevice<'a> {
     pub(super) id: &'a PoolId,
     pool: &'a Pool,
+    rules: &'a Rules,
     pub(super) device: &'a Device,
 }
 
@@ -73,7 +75,12 @@ pub(super) fn search<'a>(
     for (id, pool) in pools {
         search.is_complete &= !pool.is_pending(node);
         let devices = pool.devices().filter(|device| device.reach.includes(node));
-        search.offers.extend(devices.map(|device| CandidateDevice { id, pool, device }));
+        search.offers.extend(devices.map(|device| CandidateDevice {
+            id,
+            pool,
+            rules: &inventory.rules,
+            device,
+        }));
     }
     let found = search.serve(requests);
     retreats.set(retreats.get() + allowed - search.retreats_left);
@@ -150,7 +157,7 @@ impl<'a> Search<'a> {
         let is_used = used.is_some() || picked.clone().next().is_some();
         if (is_used && !device.is_shared)
             || used.is_some_and(|used| used.whole > 0)
-            || !option.tolerates(device)
+            || !option.tolerates(offer.id, device, offer.rules)
         {
             return None;
         }

@@ -185,3 +185,68 @@ async fn each_pod_of_a_tainted_device_is_marked_and_deleted_by_its_uid_whatever_
     pass(60).await;
     assert_eq!(api.get("pods", "first"), Value::Null);
 }
+
+fn set_rule(api: &Api, generation: i64, effect: &str) {
+    api.merge("apiservices", "v1beta2.resource.k8s.io", json!({}));
+    let taint = json!({ "key": "hot", "effect": effect, "timeAdded": runtime::clock::now().to_string() });
+    let spec = json!({ "deviceSelector": { "driver": "x.io" }, "taint": taint });
+    api.merge("devicetaintrules", "r", json!({ "metadata": { "generation": generation }, "spec": spec }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rule_says_what_it_would_evict_and_evicts_after_the_toleration() {
+    let api = Api::new();
+    add_claim(&api, "c", json!({ "tolerations": [{ "operator": "Exists", "tolerationSeconds": 60 }] }));
+    add_users(&api, &["db", "web"]);
+    set_taints(&api, false);
+    let _leading = lead(&api, &[Controller::ResourceClaim]);
+    let after = async |seconds, pods, expected: &str| {
+        pass(seconds).await;
+        let condition = api.get("devicetaintrules", "r")["status"]["conditions"][0].to_string();
+        assert!(condition.contains(expected) && api.all("pods").len() == pods, "{condition}");
+    };
+    set_rule(&api, 1, "None");
+    after(
+        100,
+        2,
+        "1 published device selected. 1 allocated device selected. 2 pods would be evicted in 1 namespace",
+    )
+    .await;
+    set_rule(&api, 2, "NoExecute");
+    after(50, 2, "2 pods need to be evicted in 1 namespace.").await;
+    after(50, 0, "2 pods evicted since starting the controller.").await;
+    after(0, 0, "Completed").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rule_keeps_its_devices_from_being_allocated_whenever_the_gate_was_enabled() {
+    for is_late in [false, true] {
+        let api = Api::new();
+        add_node(&api, "east");
+        set_taints(&api, false);
+        api.merge("resourceslices", "s", json!({ "spec": { "nodeName": "east" } }));
+        api.merge("deviceclasses", "any", json!({ "spec": {} }));
+        let exactly = json!({ "deviceClassName": "any", "allocationMode": "ExactCount", "count": 1 });
+        let spec = json!({ "devices": { "requests": [{ "name": "one", "exactly": exactly }] } });
+        api.merge(CLAIMS, "c", json!({ "metadata": { "namespace": "a" }, "spec": spec }));
+        let _scheduling = start_scheduler(&api);
+        if is_late {
+            pass(60).await;
+        }
+        set_rule(&api, 1, "NoSchedule");
+        if is_late {
+            pass(6).await;
+        }
+        let claims = json!([{ "name": "one", "resourceClaimName": "c" }]);
+        api.merge(
+            "pods",
+            "db",
+            json!({ "spec": { "schedulerName": "default-scheduler", "resourceClaims": claims } }),
+        );
+        pass(20).await;
+        assert_eq!(api.get("pods", "db")["spec"]["nodeName"], Value::Null);
+        api.delete("devicetaintrules", "r");
+        pass(20).await;
+        assert_eq!(api.get("pods", "db")["spec"]["nodeName"], "east");
+    }
+}

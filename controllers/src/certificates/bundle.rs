@@ -1,0 +1,79 @@
+//! Publishes the CAs of the API server as a ClusterTrustBundle. Its name has a hash of its content, so a new CA gets a new
+//! bundle before the old one is deleted.
+//!
+//! Upstream: `pkg/controller/certificates/clustertrustbundlepublisher`.
+
+use std::sync::Arc;
+
+use api_objects::tree::str_at;
+use json_tree::{Value, json};
+use runtime::{Cache, Client, DeleteOptions, Key, Next, Queue, Reconcile};
+use sha2::{Digest as _, Sha256};
+
+use crate::Starter;
+use crate::gated::GatedResources;
+use crate::resources::TRUST_BUNDLES;
+use crate::views::tree::{Index, Indexed};
+
+const SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
+
+struct BySigner;
+
+impl Index for BySigner {
+    fn groups(bundle: &Value) -> Vec<String> {
+        vec![str_at(bundle, "spec.signerName").to_owned()]
+    }
+}
+
+struct Publisher {
+    client: Client,
+    bundles: Cache<Indexed<BySigner>>,
+    pem: String,
+}
+
+pub(crate) fn start(starter: &mut Starter<'_>, gated: &GatedResources, pem: String) {
+    let hash =
+        Vec::from_iter(Sha256::digest(&pem).iter().take(12).map(|byte| format!("{byte:02x}"))).concat();
+    let (queue, bundles) = (Queue::new(), Cache::new());
+    let (changed, key) = (queue.clone(), Key::new("", format!("{}:{hash}", SIGNER.replace('/', ":"))));
+    let check = move || changed.add(key.clone());
+    let (first, listed) = (check.clone(), starter.cancel.clone().run_until_cancelled_owned(bundles.synced()));
+    bundles.on_change(move |_| check());
+    // Without the gate, a key in the queue would look like work that is stuck.
+    starter.spawn(Box::pin(async move {
+        listed.await;
+        first();
+    }));
+    gated.follow(starter, &bundles, &TRUST_BUNDLES);
+    let client = starter.client("kube-apiserver-serving-clustertrustbundle-publisher");
+    starter.work(Arc::new(Publisher { client, bundles, pem }), queue, 1, Vec::new());
+}
+
+impl Reconcile for Publisher {
+    fn name(&self) -> &'static str {
+        "kube-apiserver-serving-clustertrustbundle-publisher"
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
+        self.bundles.synced().await;
+        let spec = json!({ "signerName": SIGNER, "trustBundle": self.pem });
+        match self.bundles.get(key) {
+            Some(known) if known.tree["spec"] == spec => {}
+            Some(known) => {
+                let object = json!({ "metadata": known.tree["metadata"], "spec": spec });
+                self.client.update(&TRUST_BUNDLES, ("", &key.name, ""), &object).await?;
+            }
+            None => {
+                let object = json!({ "metadata": { "name": key.name }, "spec": spec });
+                self.client.create(&TRUST_BUNDLES, ("", "", ""), &object).await?;
+            }
+        }
+        for other in self.bundles.group(SIGNER) {
+            let other = &other.metadata;
+            if other.name != key.name && !other.deleting() {
+                self.client.delete(&TRUST_BUNDLES, "", &other.name, &DeleteOptions::of(&other.uid)).await?;
+            }
+        }
+        Ok(Next::Change)
+    }
+}

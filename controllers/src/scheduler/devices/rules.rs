@@ -1,0 +1,71 @@
+//! The DeviceTaintRules of the scheduler. They need a feature gate, which can be enabled at any time, and the scheduler may not
+//! watch the APIServices that show it. So it asks discovery: at its start, and then only if the cluster has devices.
+
+use std::fmt;
+use std::time::Duration;
+
+use api_objects::tree::list_at;
+use json_tree::Value;
+use runtime::{Cache, Client, Source, failure};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use crate::resources::TAINT_RULES;
+use crate::views::taint_rule::{self, DeviceId, TaintRule};
+
+const DISCOVERY_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(crate) struct Rules {
+    pub(crate) cache: Cache<TaintRule>,
+    /// While there may be rules that have not been listed, no device is allocated.
+    pub(crate) are_unknown: bool,
+}
+
+impl fmt::Debug for Rules {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} rules", self.cache.count())
+    }
+}
+
+impl Rules {
+    pub(super) fn allow(&self, device: DeviceId<'_>, is_tolerated: impl Fn(&Value) -> bool) -> bool {
+        !self.are_unknown
+            && taint_rule::of_device(&self.cache, device)
+                .iter()
+                .all(|rule| is_tolerated(&rule.tree["spec"]["taint"]))
+    }
+}
+
+/// Fills the cache once the rules are served. It tells `set_known` whether the cache has all of them.
+pub(crate) async fn follow(
+    cache: Cache<TaintRule>,
+    client: Client,
+    has_devices: &Notify,
+    set_known: impl Fn(bool),
+) {
+    let path = format!("/apis/{}", TAINT_RULES.api_version());
+    loop {
+        let listed: Result<Value, _> = client.get_path(&path).await;
+        match listed {
+            Ok(listed)
+                if list_at(&listed, "resources").iter().any(|one| one["name"] == "devicetaintrules") =>
+            {
+                break;
+            }
+            Err(error) if !failure::is_not_found(&error) && !failure::is_unserved(&error) => {
+                tracing::debug!(%error, "discovery of DeviceTaintRules failed, retrying");
+            }
+            _ => set_known(true),
+        }
+        has_devices.notified().await;
+        has_devices.notify_one();
+        tokio::time::sleep(DISCOVERY_EVERY).await;
+    }
+    set_known(false);
+    let listed = async {
+        cache.synced().await;
+        set_known(true);
+    };
+    tokio::join!(cache.follow(client, Source::all(&TAINT_RULES), CancellationToken::new()), listed);
+}

@@ -1,0 +1,75 @@
+//! The controllers whose kinds and fields need a feature gate.
+
+use json_tree::{Value, json};
+
+use super::spy::{Spy, only};
+use super::{Api, lead, pass};
+use crate::{Controller, Options};
+
+const BUNDLES: &str = "clustertrustbundles";
+
+fn serve_certificates(api: &Api) {
+    api.merge("apiservices", "v1beta1.certificates.k8s.io", json!({}));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_bundle_of_the_server_follows_its_ca_and_leaves_other_signers_alone() {
+    let api = Api::new();
+    api.merge(BUNDLES, "a.io:b:c", json!({ "spec": { "signerName": "a.io/b", "trustBundle": "foreign" } }));
+    let contents =
+        || Vec::from_iter(api.all(BUNDLES).iter().map(|bundle| bundle["spec"]["trustBundle"].clone()));
+    for pem in ["old", "new"] {
+        let _leading =
+            Spy::lead(&api, Options { root_ca_pem: pem.to_owned(), ..only(&[Controller::RootCa]) });
+        pass(5).await;
+        serve_certificates(&api);
+        pass(5).await;
+        assert_eq!(contents(), ["foreign", pem]);
+        let name = api.all(BUNDLES)[1]["metadata"]["name"].as_str().unwrap().to_owned();
+        api.merge(BUNDLES, &name, json!({ "spec": { "trustBundle": "changed" } }));
+        pass(5).await;
+        assert_eq!(contents(), ["foreign", pem]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_for_a_pod_certificate_is_deleted_after_15_minutes() {
+    let api = Api::new();
+    serve_certificates(&api);
+    let metadata = json!({ "namespace": "a", "creationTimestamp": "2026-01-01T00:00:00Z" });
+    api.merge("podcertificaterequests", "r", json!({ "metadata": metadata }));
+    let _leading = lead(&api, &[Controller::Certificates]);
+    for (seconds, left) in [(14 * 60, 1), (2 * 60, 0)] {
+        pass(seconds).await;
+        assert_eq!(api.all("podcertificaterequests").len(), left);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_autoscaler_wakes_only_the_workload_that_it_has_scaled_to_zero() {
+    let api = Api::new();
+    let metric =
+        json!({ "metric": { "name": "queued" }, "target": { "type": "AverageValue", "averageValue": "5" } });
+    let spec = json!({
+        "scaleTargetRef": { "apiVersion": "apps/v1", "kind": "Deployment", "name": "d" },
+        "minReplicas": 0, "maxReplicas": 9, "metrics": [{ "type": "External", "external": metric }],
+    });
+    api.merge("horizontalpodautoscalers", "h", json!({ "metadata": { "namespace": "a" }, "spec": spec }));
+    api.merge("deployments", "d", json!({ "spec": { "replicas": 1 }, "status": { "selector": "a=b" } }));
+    let spy = Spy::lead(&api, only(&[Controller::HorizontalPodAutoscaler]));
+    let resources = ["deployments", "deployments/scale"]
+        .map(|name| json!({ "name": name, "kind": "Deployment", "namespaced": true }));
+    spy.answer(move |call| (call.path == "/apis/apps/v1").then(|| (200, json!({ "resources": resources }))));
+    let with_queued = async |count: &str| -> Value {
+        api.merge("queued", "all", json!({ "value": count }));
+        pass(400).await;
+        api.get("deployments", "d")["spec"]["replicas"].clone()
+    };
+    assert_eq!(with_queued("0").await, 0, "{}", api.get("horizontalpodautoscalers", "h"));
+    let writes = spy.writes("");
+    let first = |text: &str| writes.iter().position(|call| call.body.to_string().contains(text)).unwrap();
+    assert!(first(r#""reason":"ScaledToZero""#) < first(r#""replicas":0"#), "the intention is stored first");
+    assert_eq!(with_queued("12").await, 3);
+    api.merge("deployments", "d", json!({ "spec": { "replicas": 0 } }));
+    assert_eq!(with_queued("12").await, 0);
+}

@@ -1,0 +1,74 @@
+//! DeviceTaintRules, which a cache finds by the devices that they select.
+
+use std::sync::Arc;
+
+use json_tree::Value;
+use runtime::Cache;
+
+use super::tree::{Index, Indexed};
+
+pub(crate) type TaintRule = Indexed<BySelector>;
+
+/// The driver, the pool and the name of a device.
+pub(crate) type DeviceId<'a> = [&'a str; 3];
+
+const PARTS: [&str; 3] = ["driver", "pool", "device"];
+/// No name has this character.
+const ANY: &str = "*";
+
+pub(crate) struct BySelector;
+
+impl Index for BySelector {
+    fn groups(rule: &Value) -> Vec<String> {
+        Vec::from_iter(selector(rule).map(|parts| parts.join(" ")))
+    }
+}
+
+/// An empty selector selects all devices, and a missing one none.
+fn selector(rule: &Value) -> Option<DeviceId<'_>> {
+    let selector = &rule["spec"]["deviceSelector"];
+    selector.is_object().then(|| PARTS.map(|part| selector[part].as_str().unwrap_or(ANY)))
+}
+
+/// The device in the result of an allocation.
+pub(crate) fn allocated(result: &Value) -> DeviceId<'_> {
+    PARTS.map(|part| result[part].as_str().unwrap_or_default())
+}
+
+pub(crate) fn selects(rule: &Value, device: DeviceId<'_>) -> bool {
+    selector(rule)
+        .is_some_and(|parts| parts.into_iter().zip(device).all(|(part, own)| part == ANY || part == own))
+}
+
+/// The rules that select a device.
+pub(crate) fn of_device(rules: &Cache<TaintRule>, device: DeviceId<'_>) -> Vec<Arc<TaintRule>> {
+    if rules.count() == 0 {
+        return Vec::new();
+    }
+    let selectors =
+        (0..8_u8).map(|mask| [0, 1, 2].map(|at: usize| if mask >> at & 1 == 1 { ANY } else { device[at] }));
+    selectors.flat_map(|parts| rules.group(&parts.join(" "))).collect()
+}
+
+#[test]
+fn a_rule_selects_the_devices_that_have_all_its_names() {
+    use json_tree::json;
+    for (selector, expected) in [
+        (Value::Null, false),
+        (json!({}), true),
+        (json!({ "pool": "p" }), true),
+        (json!({ "pool": "d" }), false),
+        (json!({ "driver": "d", "pool": "p", "device": "a" }), true),
+        (json!({ "driver": "d", "device": "b" }), false),
+    ] {
+        let (rule, rules) =
+            (json!({ "metadata": { "name": "r" }, "spec": { "deviceSelector": selector } }), Cache::new());
+        rules.insert(runtime::client::decode::<TaintRule>(&rule.to_string()).unwrap());
+        let device = ["d", "p", "a"];
+        assert_eq!(
+            (selects(&rule, device), of_device(&rules, device).len()),
+            (expected, usize::from(expected)),
+            "{rule}"
+        );
+    }
+}
