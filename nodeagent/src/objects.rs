@@ -5,6 +5,8 @@
 //!
 //! Upstream: `pkg/kubelet/configmap`, `pkg/kubelet/secret`, `pkg/kubelet/token`.
 
+pub mod certificates;
+pub mod trust_bundles;
 mod watched;
 
 use std::collections::BTreeMap;
@@ -18,6 +20,8 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use self::certificates::Certificates;
+use self::trust_bundles::TrustBundles;
 use self::watched::{Content, Watched};
 use crate::request::{LONG, SHORT, within};
 
@@ -64,6 +68,8 @@ impl From<ReadError> for String {
 /// Reads and caches the objects.
 #[derive(Clone)]
 pub struct Objects {
+    pub certificates: Certificates,
+    pub trust_bundles: TrustBundles,
     client: Client,
     services: Cache<Typed<Service>>,
     config_maps: Watched<ConfigMap>,
@@ -80,8 +86,10 @@ impl Objects {
         let config_maps = Watched::new(client.clone(), shutdown.clone());
         let secrets = Watched::new(client.clone(), shutdown.clone());
         let source = Source::all(&Resource::of::<Service>());
-        tokio::spawn(services.follow(client.clone(), source, shutdown));
+        tokio::spawn(services.follow(client.clone(), source, shutdown.clone()));
         Objects {
+            certificates: Certificates::new(client.clone()),
+            trust_bundles: TrustBundles::new(client.clone(), shutdown),
             client,
             services,
             config_maps,
@@ -242,8 +250,9 @@ impl Objects {
         tokens.iter().filter(|(key, _)| key.pod_uid == pod_uid).map(|(_, token)| token.refresh_at).min()
     }
 
-    /// Removes the tokens of a pod, and the objects that no other pod uses.
+    /// Removes the tokens and keys of a pod, and the objects that no other pod uses.
     pub fn forget(&self, pod_uid: &str) {
+        self.certificates.forget(pod_uid);
         self.config_maps.forget(pod_uid);
         self.secrets.forget(pod_uid);
         for tokens in [&self.tokens, &self.pull_tokens] {

@@ -1,16 +1,23 @@
-//! projected: several sources in one volume, among them service account tokens.
+//! projected: several sources in one volume, among them service account tokens and certificates.
 //!
 //! Upstream: `pkg/volume/projected`.
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Pod, ServiceAccountTokenProjection, Volume as Spec, VolumeProjection};
+use k8s_openapi::api::core::v1::{
+    Pod, PodCertificateProjection, ServiceAccountTokenProjection, Volume as Spec, VolumeProjection,
+};
 
 use super::atomic::{File, Payload};
 use super::content::{self, Items, Medium};
 use super::error::ContentError;
 use super::{Request, Volume, VolumeError, config_map, downward_api, secret};
+use crate::events::Severity;
 use crate::model::spec;
 use crate::objects::TokenKey;
+use crate::objects::certificates::{CertificateError, CertificateSource};
+
+/// How long a signer may take for a renewal before the pod gets a warning, as upstream.
+const OVERDUE: jiff::SignedDuration = jiff::SignedDuration::from_mins(10);
 
 pub struct Projected;
 
@@ -28,7 +35,7 @@ impl Volume for Projected {
             let source = request.volume.projected.as_ref().expect("the volume matches this type");
             let mode = content::mode(source.default_mode);
             let mut all = Payload::new();
-            for projection in source.sources.iter().flatten() {
+            for projection in source.sources.iter().flatten().enumerate() {
                 all.extend(payload(request, projection, mode).await?);
             }
             content::write(request, Medium::Memory, &all)
@@ -42,7 +49,7 @@ impl Volume for Projected {
 
 async fn payload(
     request: Request<'_>,
-    projection: &VolumeProjection,
+    (index, projection): (usize, &VolumeProjection),
     mode: i32,
 ) -> Result<Payload, ContentError> {
     if let Some(source) = &projection.config_map {
@@ -59,7 +66,47 @@ async fn payload(
     if let Some(source) = &projection.service_account_token {
         return token(request, source, mode).await;
     }
+    if let Some(source) = &projection.cluster_trust_bundle {
+        let anchors = request.context.shared.objects.trust_bundles.anchors(source).await?;
+        return Ok([(source.path.clone(), credential_file(request.pod, anchors, mode))].into());
+    }
+    if let Some(source) = &projection.pod_certificate {
+        return Box::pin(certificate(request, index, source, mode)).await;
+    }
     Err(ContentError::UnsupportedProjection)
+}
+
+async fn certificate(
+    request: Request<'_>,
+    index: usize,
+    projection: &PodCertificateProjection,
+    mode: i32,
+) -> Result<Payload, ContentError> {
+    let (pod, shared, now) = (request.pod, request.context.shared, request.context.now);
+    let source = CertificateSource {
+        node: &shared.options.node_name,
+        pod,
+        place: (&request.volume.name, index),
+        projection,
+    };
+    let (credentials, failure) = shared.objects.certificates.get(source, now).await.map_err(Box::new)?;
+    let is_overdue = now.duration_since(credentials.refresh_at) > OVERDUE;
+    if let Some(failure) =
+        failure.filter(|failure| is_overdue || matches!(failure, CertificateError::Refused { .. }))
+    {
+        let reason =
+            if now > credentials.expires_at { "CertificateExpired" } else { "CertificateOverdueForRefresh" };
+        shared.recorder.pod(pod, Severity::Warning, reason, failure.to_string());
+    }
+    let files = [
+        (&projection.credential_bundle_path, format!("{}{}", credentials.key, credentials.chain)),
+        (&projection.key_path, credentials.key.clone()),
+        (&projection.certificate_chain_path, credentials.chain.clone()),
+    ];
+    Ok(files
+        .into_iter()
+        .filter_map(|(path, text)| Some((path.clone()?, credential_file(pod, text, mode))))
+        .collect())
 }
 
 async fn token(
@@ -78,14 +125,14 @@ async fn token(
     };
     let token = request.context.shared.objects.token(key, request.context.now).await;
     let token = token.map_err(|error| ContentError::Token(Box::new(error)))?;
-    Ok([(source.path.clone(), token_file(pod, token, mode))].into())
+    Ok([(source.path.clone(), credential_file(pod, token, mode))].into())
 }
 
-fn token_file(pod: &Pod, token: String, mode: i32) -> File {
+fn credential_file(pod: &Pod, text: String, mode: i32) -> File {
     let owner = common_user(pod);
     // The containers read the file as its owner or through fsGroup, so that other users need no permission.
     let mode = if owner.is_some() || spec::fs_group(pod).is_some() { 0o600 } else { mode };
-    File { owner, ..content::file(token.into_bytes(), mode) }
+    File { owner, ..content::file(text.into_bytes(), mode) }
 }
 
 /// The user that all containers run as, if they share one.
@@ -114,7 +161,7 @@ mod tests {
         ] {
             let containers = json!([{"name": "a"}, {"name": "b", "securityContext": own}]);
             let pod = json!({"spec": {"securityContext": shared, "containers": containers}});
-            let file = token_file(&json_tree::from_value(pod).expect("a pod"), String::new(), 0o644);
+            let file = credential_file(&json_tree::from_value(pod).expect("a pod"), String::new(), 0o644);
             assert_eq!((file.mode, file.owner), expected, "{shared} {own}");
         }
     }

@@ -5,6 +5,8 @@ SETTINGS='cpuManagerPolicy: static, memoryManagerPolicy: Static, topologyManager
   seccompDefault: true, podPidsLimit: 40'
 # shellcheck source=tests/nodes/scenarios/chained.sh
 . "$HERE/chained.sh"
+# shellcheck source=tests/nodes/scenarios/certificates.sh
+. "$HERE/certificates.sh"
 
 assigned() { on server-0 /usr/bin/python3 -B "$HERE/programs/podresources.py" "$@"; }
 widgets() { field node/server-0 '.status.allocatable.test\.io/widget} of {.status.capacity.test\.io/widget'; }
@@ -20,6 +22,7 @@ shows 'bc' kubectl exec first -c main -- sh -c 'test -c /dev/widget && echo $WID
 kill "$plugin"
 crash server-0
 shows '0 of 0' widgets
+is_certified_again
 shows 'pods first
 node*memory=*Mi
 first/main test.io/widget=b test.io/widget=c
@@ -56,9 +59,13 @@ slice() {
 slice
 apply resource.k8s.io/v1 DeviceClass card 'spec: {}'
 apply resource.k8s.io/v1 ResourceClaim card 'spec: {devices: {requests: [{name: one, exactly: {deviceClassName: card}}]}}'
+apply resource.k8s.io/v1 DeviceTaintRule repair 'spec: {deviceSelector: {pool: cards}, taint: {key: repair, effect: NoSchedule}}'
+shows 'OtherEffect' field devicetaintrule/repair '.status.conditions[0].reason'
 for name in left right; do
     pod "$name" 'resources: {claims: [{name: card}]}' 'resourceClaims: [{name: card, resourceClaimName: card}]'
 done
+shows '*cannot allocate all claims*' kubectl events --for pod/left
+change devicetaintrule/repair '{taint: {effect: None}}'
 shows '*DRA driver test.io is not registered*' kubectl events
 serve server-0 claims
 runs left

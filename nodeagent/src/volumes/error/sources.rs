@@ -28,6 +28,10 @@ pub enum ContentError {
     KeyNotFound { kind: &'static str, key: String },
     #[error("failed to fetch token: {0}")]
     Token(Box<kube::Error>),
+    #[error(transparent)]
+    TrustBundle(#[from] crate::objects::trust_bundles::BundleError),
+    #[error(transparent)]
+    Certificate(#[from] Box<crate::objects::certificates::CertificateError>),
     /// A field or a resource of the downward API is unknown. The text is upstream's.
     #[error("{0}")]
     DownwardApi(String),

@@ -1,0 +1,131 @@
+//! The ClusterTrustBundles that pods mount. They are watched from the first such pod on, because most clusters do not serve them.
+//!
+//! Upstream: `pkg/kubelet/clustertrustbundle`.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+
+use ::runtime::{Cache, Client, Key, LabelSelector, Metadata, Resource, Source, View};
+use api_objects::pem;
+use k8s_openapi::api::core::v1::ClusterTrustBundleProjection;
+use serde::Deserialize;
+use tokio_util::sync::CancellationToken;
+
+use crate::request::SHORT;
+
+static BUNDLES: Resource =
+    Resource::cluster("certificates.k8s.io", "v1beta1", "clustertrustbundles", "ClusterTrustBundle");
+
+#[derive(Debug, thiserror::Error)]
+pub enum BundleError {
+    #[error(
+        "cannot list the ClusterTrustBundles; they need the API server and the feature gate ClusterTrustBundle"
+    )]
+    Unlisted,
+    #[error("clustertrustbundle {0:?} not found")]
+    NotFound(String),
+    #[error("combination of signerName and labelSelector matched zero ClusterTrustBundles")]
+    NoMatch,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Bundle {
+    metadata: Metadata,
+    spec: BundleSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct BundleSpec {
+    signer_name: String,
+    trust_bundle: String,
+}
+
+impl View for Bundle {
+    fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+
+    fn groups(&self) -> Vec<String> {
+        vec![self.spec.signer_name.clone()]
+    }
+}
+
+#[derive(Clone)]
+pub struct TrustBundles {
+    client: Client,
+    shutdown: CancellationToken,
+    cache: Arc<OnceLock<Cache<Bundle>>>,
+}
+
+impl TrustBundles {
+    pub(super) fn new(client: Client, shutdown: CancellationToken) -> Self {
+        Self { client, shutdown, cache: Arc::default() }
+    }
+
+    /// The content of the file.
+    pub async fn anchors(&self, source: &ClusterTrustBundleProjection) -> Result<String, BundleError> {
+        let cache = self.cache.get_or_init(|| {
+            let cache = Cache::new();
+            tokio::spawn(cache.follow(self.client.clone(), Source::all(&BUNDLES), self.shutdown.clone()));
+            cache
+        });
+        // Also for an optional source: an empty file would replace the certificates that a running pod has.
+        tokio::time::timeout(SHORT, cache.synced()).await.map_err(|_| BundleError::Unlisted)?;
+        selected(cache, source)
+    }
+}
+
+/// Each certificate once, without the comments between them. Without a selector, a signer has no bundles.
+fn selected(cache: &Cache<Bundle>, source: &ClusterTrustBundleProjection) -> Result<String, BundleError> {
+    let selector = source.label_selector.as_ref().and_then(|selector| json_tree::to_value(selector).ok());
+    let selector = selector.and_then(|selector| json_tree::from_value::<LabelSelector>(selector).ok());
+    let bundles = match (&source.name, &source.signer_name, selector) {
+        (Some(name), ..) => Vec::from_iter(cache.get(&Key::new("", name))),
+        (None, Some(signer), Some(selector)) => cache
+            .group(signer)
+            .into_iter()
+            .filter(|bundle| selector.matches(&bundle.metadata.labels))
+            .collect(),
+        _ => Vec::new(),
+    };
+    if bundles.is_empty() && source.optional != Some(true) {
+        return Err(source.name.clone().map_or(BundleError::NoMatch, BundleError::NotFound));
+    }
+    let blocks = bundles.iter().flat_map(|bundle| pem::blocks(bundle.spec.trust_bundle.as_bytes()));
+    Ok(BTreeSet::from_iter(blocks.map(|block| block.to_string())).into_iter().collect())
+}
+
+#[test]
+fn a_source_gets_each_selected_certificate_once() {
+    use json_tree::json;
+    let text = |contents: &[&str]| {
+        let blocks = contents
+            .iter()
+            .map(|one| format!("-----BEGIN CERTIFICATE-----\n{one}\n-----END CERTIFICATE-----\n"));
+        Vec::from_iter(blocks).concat()
+    };
+    let cache = Cache::<Bundle>::new();
+    for (name, signer, contents) in
+        [("a", "s", ["BBBB", "AAAA"]), ("b", "s", ["BBBB", "CCCC"]), ("c", "t", ["DDDD", "EEEE"])]
+    {
+        let spec = json!({ "signerName": signer, "trustBundle": format!("a comment\n{}", text(&contents)) });
+        let bundle = json!({ "metadata": { "name": name, "labels": { "is": name } }, "spec": spec });
+        cache.insert(json_tree::from_value(bundle).unwrap());
+    }
+    for (source, expected) in [
+        (json!({ "name": "c" }), Some(&["DDDD", "EEEE"][..])),
+        (json!({ "signerName": "s", "labelSelector": {} }), Some(&["AAAA", "BBBB", "CCCC"])),
+        (
+            json!({ "signerName": "s", "labelSelector": { "matchLabels": { "is": "b" } } }),
+            Some(&["BBBB", "CCCC"]),
+        ),
+        (json!({ "signerName": "s" }), None),
+        (json!({ "name": "d" }), None),
+        (json!({ "name": "d", "optional": true }), Some(&[])),
+    ] {
+        let found = selected(&cache, &json_tree::from_value(source.clone()).unwrap());
+        assert_eq!(found.ok(), expected.map(text), "{source}");
+    }
+}
