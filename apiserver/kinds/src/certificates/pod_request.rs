@@ -92,7 +92,7 @@ impl Strategy for PodCertificateRequests {
         if sub == Subresource::Status && errors.is_empty() {
             return status_errors(new, old);
         }
-        if !same_at(new, old, "spec") {
+        if !given(&new["spec"]).eq(given(&old["spec"])) {
             errors.push(field::invalid(&Path::new("spec"), printed(&new["spec"]), meta::IMMUTABLE));
         }
         errors
@@ -155,6 +155,13 @@ pub(crate) fn annotation_errors(owner: &Value, name: &str, path: &Path) -> Error
         errors.push(field::too_long(&path, ANNOTATION_BYTES_MAX));
     }
     errors
+}
+
+/// The fields that are not empty. Clients send bytes that are not set as null or as an empty text.
+fn given(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
+    let is_empty =
+        |value: &Value| value.as_str() == Some("") || value.as_object().is_some_and(json_tree::Map::is_empty);
+    crate::members::present(spec).filter(move |(_, value)| !is_empty(value))
 }
 
 /// A valid status has at most one condition.

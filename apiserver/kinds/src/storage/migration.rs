@@ -56,7 +56,8 @@ impl Strategy for Migrations {
     }
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> Errors {
-        let mut errors = meta::validate_update(new, old);
+        let mut errors = if sub == Subresource::Status { Errors::new() } else { self.validate(new) };
+        errors.extend(meta::validate_update(new, old));
         if sub == Subresource::Status {
             errors.extend(validate_status(new, old));
         } else if !same_at(new, old, "spec") {

@@ -46,6 +46,10 @@ pub(crate) fn reset_fields(kind: &Kind, sub: Subresource) -> &'static Set {
         (Subresource::Status, _) => set![["spec"]],
         (Subresource::None, "certificatesigningrequests") => set![["spec"], ["status"]],
         (_, "certificatesigningrequests") => set![["spec"], ["status", "certificate"]],
+        // An oversight of 1.36, which 1.37 corrects.
+        (_, "podcertificaterequests") if kind.resource.version == "v1beta1" && kind.custom.is_none() => {
+            set![]
+        }
         _ if kind.subresource("status").is_some() => set![["status"]],
         _ => set![],
     }
