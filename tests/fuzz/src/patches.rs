@@ -160,7 +160,10 @@ fn is_within(a: &Tree, b: &Tree) -> bool {
 }
 
 fn has_empty_key(tree: &Tree) -> bool {
-    let has_null = |item: &Tree| item.as_object().is_some_and(|item| item.values().any(Tree::is_null));
+    // An item without fields has the empty text as its key. Upstream's field manager also removes it at every second apply.
+    let has_null = |item: &Tree| {
+        item.as_object().is_some_and(|item| item.is_empty() || item.values().any(Tree::is_null))
+    };
     match tree {
         Tree::Object(object) => object.values().any(has_empty_key),
         Tree::Array(items) => items.iter().any(|item| has_empty_key(item) || has_null(item)),
