@@ -43,7 +43,8 @@ def targets_of(choices: Sequence[Choice]) -> Sequence[str]:
 
 def run_short(choices: Sequence[Choice], logs: Path) -> list[Result]:
     commands = Commands(logs)
-    with ThreadPoolExecutor(min(CORES, 4)) as pool:
+    # All begin at once. A virtual machine that waited for its turn would end alone, on one core.
+    with ThreadPoolExecutor(4) as pool:
         waiting = [(one.stage, part) for one in choices for part in one.commands()]
         running = [pool.submit(commands.run_in_background, *row) for row in waiting]
         try:
