@@ -143,6 +143,8 @@ STAGES = (
         ),
         commands=(Part('other-linters', 'go vet, eslint and tsc'),),
         long=(
+            Part('next-clients', 'kubectl and client-go of the next release, with the preview',
+                 patterns('tests::nodes stories::next_', 'tests::server clients::next_')),
             Part('page', 'the web page with 5,000 pods'),
             Part('projects', 'published operators and manifests from the folder PROJECTS',
                  patterns('tests::upstream projects::')),

@@ -120,6 +120,31 @@ fn play_without_a_node(versions: &[&'static str]) {
 }
 
 #[test]
+fn next_kubectl_plays_the_stories_with_and_without_the_preview() {
+    const NEXT: &str = "1.37";
+    let with = |preview: &str| {
+        let (dev, scratch) = (Dev::start(&[]).expect("kontiki dev"), tempfile::tempdir().expect("a folder"));
+        if !preview.is_empty() {
+            let mut create =
+                std::process::Command::new(kubectl(NEXT, scratch.path()).expect("kubectl").join("kubectl"));
+            create.args([
+                "create",
+                "-n",
+                "kube-system",
+                "configmap",
+                "kontiki-settings",
+                &format!("--from-literal=preview={preview}"),
+            ]);
+            assert!(create.env("KUBECONFIG", &dev.kubeconfig).status().expect("kubectl runs").success());
+        }
+        let found = play(NEXT, &dev.kubeconfig, stories("dev"), &[], false).expect("stories play");
+        found.iter().map(|difference| format!("preview={preview}: {difference}")).collect()
+    };
+    let differences = with_each(&["", NEXT], false, with);
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
 fn stories_on_upstream() {
     let Some(binaries) = upstream::folder() else {
         skipped::report!("stories on upstream (the variable UPSTREAM is not set)");

@@ -40,6 +40,17 @@ fn controller_runtime() -> Result<()> {
     program::run("controller-runtime", &mut Command::new(binary), &mut Target::start()?)
 }
 
+#[test]
+fn next_client_go_writes_and_reads_the_kinds_of_the_preview() -> Result<()> {
+    let Some(binary) = go_program("preview")? else { return Ok(()) };
+    let dev = tests::cluster::Dev::start(&[])?;
+    let objects = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/recorded/gated.jsonl");
+    let ended = Command::new(binary).arg(&dev.kubeconfig).arg(objects).output()?;
+    anyhow::ensure!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    assert_eq!(String::from_utf8(ended.stdout)?.lines().count(), 4);
+    Ok(())
+}
+
 /// The test suite of an operator with the programs of `kontiki dev assets`.
 #[test]
 fn envtest() -> Result<()> {
