@@ -14,6 +14,8 @@ use crate::resources::TAINT_RULES;
 use crate::views::taint_rule::{self, DeviceId, TaintRule};
 
 const DISCOVERY_EVERY: Duration = Duration::from_secs(5);
+/// A first list that takes longer has probably failed.
+const LIST_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 pub(crate) struct Rules {
@@ -44,19 +46,11 @@ pub(crate) async fn follow(
     has_devices: &Notify,
     set_known: impl Fn(bool),
 ) {
-    let path = format!("/apis/{}", TAINT_RULES.api_version());
     loop {
-        let listed: Result<Value, _> = client.get_path(&path).await;
-        match listed {
-            Ok(listed)
-                if list_at(&listed, "resources").iter().any(|one| one["name"] == "devicetaintrules") =>
-            {
-                break;
-            }
-            Err(error) if !failure::is_not_found(&error) && !failure::is_unserved(&error) => {
-                tracing::debug!(%error, "discovery of DeviceTaintRules failed, retrying");
-            }
-            _ => set_known(true),
+        match is_served(&client).await {
+            Some(true) => break,
+            Some(false) => set_known(true),
+            None => {}
         }
         has_devices.notified().await;
         has_devices.notify_one();
@@ -64,8 +58,26 @@ pub(crate) async fn follow(
     }
     set_known(false);
     let listed = async {
-        cache.synced().await;
+        while tokio::time::timeout(LIST_MAX, cache.synced()).await.is_err() {
+            // The gate may have been disabled again.
+            let is_gone = is_served(&client).await == Some(false);
+            set_known(is_gone);
+            if !is_gone {
+                tracing::warn!(
+                    "no device is allocated until the scheduler can list the DeviceTaintRules; check its role"
+                );
+            }
+        }
         set_known(true);
     };
-    tokio::join!(cache.follow(client, Source::all(&TAINT_RULES), CancellationToken::new()), listed);
+    tokio::join!(cache.follow(client.clone(), Source::all(&TAINT_RULES), CancellationToken::new()), listed);
+}
+
+/// `None` if the server does not say.
+async fn is_served(client: &Client) -> Option<bool> {
+    let listed: Result<Value, _> = client.get_path(&format!("/apis/{}", TAINT_RULES.api_version())).await;
+    match listed {
+        Ok(listed) => Some(list_at(&listed, "resources").iter().any(|one| one["name"] == "devicetaintrules")),
+        Err(error) => (failure::is_not_found(&error) || failure::is_unserved(&error)).then_some(false),
+    }
 }
