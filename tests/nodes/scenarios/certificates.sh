@@ -2,7 +2,7 @@
 # With the preview, a pod that is not root mounts its own certificate and the CAs of a signer. openssl is the signer.
 # `devices.sh` plays this on its cluster.
 
-admin config set preview=1.37 >/dev/null
+"$KONTIKI" config set preview=1.37 >/dev/null
 shows '*kubernetes.io:kube-apiserver-serving:*' kubectl get clustertrustbundles.v1.certificates.k8s.io
 shows '*"apiVersion":"metrics.k8s.io/v1"*server-0*' kubectl get --raw /apis/metrics.k8s.io/v1/nodes
 openssl req -x509 -newkey ed25519 -nodes -subj /CN=signer -keyout signer.key -out signer.pem 2>/dev/null
