@@ -14,6 +14,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, FlockOperation, IFlags};
 use rustix::io::Errno;
@@ -31,6 +32,9 @@ use crate::volumes::{VolumeError, disk, freezing, mounts};
 pub(super) const IMAGE: &str = "image";
 /// The types of file systems that cannot allocate space in advance: ZFS, FUSE, 9p, NFS and SMB.
 const WITHOUT_ALLOCATION: [u32; 5] = [0x2fc1_2fc1, 0x6573_5546, 0x0102_1997, 0x6969, 0xfe53_4d42];
+/// How often, and with which pause, an unmounted volume file is checked for its loop device.
+const RELEASE_CHECKS: usize = 40;
+const RELEASE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The volume file in the directory of a `VolumeCopy`, which no other program of an agent works on.
 pub(super) struct Image {
@@ -267,12 +271,23 @@ impl Image {
 
     /// Unmounts ext4 and enlarges it. Returns false if it is in use.
     pub(super) fn grow_unmounted(&self) -> Result<bool, VolumeError> {
-        if !self.unmount()? || self.attached()?.is_some() {
+        if !self.unmount()? || !self.loses_its_device()? {
             return Ok(false);
         }
         self.check("-p -f")?;
         self.run("resize2fs", "", &[self.file.as_ref()]).map_err(CopyError::from)?;
         Ok(true)
+    }
+
+    /// Whether the loop device frees itself soon. It stays while it is open, and udev or `losetup` open each one for a moment.
+    fn loses_its_device(&self) -> Result<bool, VolumeError> {
+        for _ in 0..RELEASE_CHECKS {
+            if self.attached()?.is_none() {
+                return Ok(true);
+            }
+            std::thread::sleep(RELEASE_PAUSE);
+        }
+        Ok(false)
     }
 
     fn check(&self, flags: &str) -> Result<(), VolumeError> {

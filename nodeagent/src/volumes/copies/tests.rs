@@ -100,6 +100,27 @@ fn an_image_holds_its_size_and_little_more_and_grows() {
     }
 }
 
+#[test]
+fn an_image_grows_without_its_mount_while_another_program_looks_at_its_device() {
+    let Some(one) = Fixture::new(Some(Format::Ext4), 8, Stage::Served) else { return };
+    one.write();
+    one.copy.allocate(one.copy.length_for(40 * MIB).unwrap().unwrap()).unwrap();
+    let mut list = Command::new("losetup");
+    list.args(["--noheadings", "--raw", "--output=NAME", "-j"]).arg(one.copy.path().join("image"));
+    let device = File::open(String::from_utf8(list.output().unwrap().stdout).unwrap().trim()).unwrap();
+    let image = image::Image::of(&one.copy.path()).unwrap().unwrap();
+    assert!(image.unmount().unwrap());
+    let probe = std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        drop(device);
+    });
+    assert!(image.grow_unmounted().unwrap());
+    probe.join().unwrap();
+    image.mount().unwrap();
+    drop(image);
+    assert_eq!((one.read(), one.free_mib() >= 40), ("precious".into(), true));
+}
+
 /// The outer image is the disk of a host: it has xfs, and its device gets sectors of 4 KiB.
 #[test]
 fn an_image_fills_most_of_a_host_with_xfs_and_large_sectors_and_has_direct_io() {
