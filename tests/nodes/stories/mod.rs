@@ -141,7 +141,12 @@ fn next_kubectl_plays_the_stories_with_and_without_the_preview() {
         found.iter().map(|difference| format!("preview={preview}: {difference}")).collect()
     };
     let differences = with_each(&["", NEXT], false, with);
-    assert!(differences.is_empty(), "{}", differences.join("\n"));
+    // The stories are recorded without the gate MaxUnavailableStatefulSet, which adds a default.
+    let [only] = &differences[..] else { panic!("expected one difference:\n{}", differences.join("\n")) };
+    assert!(only.starts_with(&format!("preview={NEXT}: statefulset ")), "{only}");
+    let outputs = only.split_once("--- want\n").and_then(|(_, outputs)| outputs.split_once("--- got\n"));
+    let (recorded, got) = outputs.expect("both outputs");
+    assert_eq!(got.trim(), recorded.trim().replace(r#""partition""#, r#""maxUnavailable":1,"partition""#));
 }
 
 #[test]
