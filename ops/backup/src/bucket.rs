@@ -59,7 +59,7 @@ pub(crate) struct Bucket {
 /// Creates a client, given its limit for silence.
 type Connect = Box<dyn Fn(&str) -> object_store::Result<Arc<dyn ObjectStore>> + Send + Sync>;
 
-/// The end of an archive.
+/// Appends to an archive in a bucket. An object cannot grow, so the bytes go into parts that are named by their offset.
 pub(crate) struct Tail {
     bucket: &'static Bucket,
     prefix: Name,
@@ -155,7 +155,7 @@ impl Bucket {
         self.runtime.block_on(reading).map_err(failed)
     }
 
-    /// Removes exactly one object.
+    /// Removes only the object with this name. [`Self::remove`] also handles the parts of an archive.
     pub(crate) fn delete(&self, name: &Name) -> io::Result<()> {
         self.runtime.block_on(self.store.delete(name)).map_err(failed)
     }

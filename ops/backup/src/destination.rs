@@ -17,7 +17,7 @@ const RECORD: &str = "backup-disk.json";
 pub struct KnownDirectory(Option<PathBuf>);
 
 impl KnownDirectory {
-    /// `server_dir` has the store.
+    /// Keeps the record in `server_dir`, the directory of the store. Without that directory, every check passes.
     pub fn new(server_dir: Option<&Path>) -> Self {
         Self(server_dir.map(|dir| dir.join(RECORD)))
     }

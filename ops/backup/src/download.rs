@@ -33,7 +33,7 @@ impl Download {
         Self { store, name, patience, object: None, body: None, offset: 0 }
     }
 
-    /// Requests what is missing.
+    /// Requests the bytes from the present offset on. It fails if the object was replaced since the first request.
     pub(crate) async fn connect(&mut self) -> Result<(), Error> {
         let range = (self.offset > 0).then_some(GetRange::Offset(self.offset));
         let response = self.store.get_opts(&self.name, GetOptions { range, ..GetOptions::default() }).await?;

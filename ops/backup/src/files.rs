@@ -1,4 +1,7 @@
 //! The operations on the files of backups. A path is that of this host, which for a local cluster is the [`machine`], or a URL such as `s3://bucket/folder/name`.
+//!
+//! An archive has two forms because a file can grow and an object in a bucket cannot: it is one file in a directory, and a
+//! series of parts in a bucket. Users copy backups between the two, so both forms can be read in both places.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -113,7 +116,7 @@ impl Archive {
         Ok(Self::File(path.to_owned()))
     }
 
-    /// Appends bytes durably.
+    /// Returns only when the bytes are synced to the disk or stored in the bucket.
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Parts(tail) => tail.append(bytes),

@@ -69,7 +69,7 @@ pub struct BlobWriter {
 /// and a copy of a cluster lacks the password of its original.
 #[derive(Serialize, Deserialize)]
 pub struct OfRestoredCluster {
-    /// The directory or URL.
+    /// The directory or URL from which the cluster was restored.
     pub destination: PathBuf,
     /// The key that decrypts the blobs.
     pub key: ImageKey,
@@ -128,18 +128,18 @@ impl ImageKey {
 }
 
 impl ImageBackups {
-    /// Nothing is read yet.
+    /// Derives the folder from a hash of the key, without accessing the destination.
     pub fn new(destination: &Path, key: ImageKey) -> Self {
         let id = hexadecimal(&digest::digest(&digest::SHA256, &key.0).as_ref()[..8]);
         Self { tree: Tree(destination.join("images").join(id)), key }
     }
 
-    /// Where its files are.
+    /// The path or URL `images/ID` in the destination. Each key has its own ID.
     pub fn folder(&self) -> &Path {
         &self.tree.0
     }
 
-    /// Lists all blobs.
+    /// Lists the files of all blobs with their sizes, without reading their content.
     pub fn stored(&self) -> Result<StoredBlobs, Failure> {
         let mut stored = StoredBlobs::default();
         for file in self.explained(self.tree.list(BLOBS))? {

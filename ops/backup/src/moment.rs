@@ -1,4 +1,8 @@
 //! The value of `--at`.
+//!
+//! The parser accepts times as `date` and common logs print them, so that a user can paste the time of an incident. It
+//! refuses a date and time that the local zone skips or repeats, unless the text settles the offset, because a guess could
+//! restore the wrong state.
 
 use std::str::FromStr;
 

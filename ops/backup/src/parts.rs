@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// The parts to read.
+/// The parts of an archive that can be read in sequence, up to the first missing one.
 pub(crate) struct Parts {
     pub(crate) offsets: Vec<u64>,
     /// The error for the reader after these parts, if the next one is missing.

@@ -1,4 +1,8 @@
 //! What `kontiki backup`, `restore` and `status` ask of a running server. Directories are those of the server's host.
+//!
+//! A manual backup and a restore first wait for a linearizable read, so that neither starts from a state that no quorum has
+//! confirmed. A restore does not stop other writers. It plans again after a conflict, and only attempts that write nothing
+//! count towards its limit.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -34,17 +38,17 @@ const ATTEMPTS_MAX: usize = 20;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Request {
-    /// Answers with a [`Report`].
+    /// Lists the backups of the server, and answers with a [`Report`].
     Report,
-    /// Answers with the [`Backup`].
+    /// Writes a manual backup into this directory, and answers with the [`Backup`].
     Create(PathBuf),
     /// Adds the pushed images to the manual backup with this name, and answers with [`SavedImages`].
     Images(PathBuf, String),
-    /// Answers with [`RestoreReport`].
+    /// Restores a namespace or one object while the cluster runs, and answers with a [`RestoreReport`].
     Restore {
         /// The directory of the backups; by default that of [`Report::directory`].
         from: Option<PathBuf>,
-        /// The state to restore.
+        /// Selects the earlier state from which the objects are taken.
         at: Moment,
         /// The namespace or object that is restored.
         selection: Selection,
@@ -89,7 +93,7 @@ pub struct Report {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreReport {
-    /// The revision of the restored state, and when it was recorded.
+    /// The revision of the state from which the objects were taken.
     pub revision: u64,
     /// When the restored state was recorded.
     pub time: Timestamp,

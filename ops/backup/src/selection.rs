@@ -37,7 +37,7 @@ const NAMESPACES: &str = "namespaces";
 pub struct Selection {
     /// The namespace that is restored, or that of the object.
     pub namespace: String,
-    /// Resource and name.
+    /// The resource and the name of a single object; `None` selects the whole namespace.
     pub object: Option<(String, String)>,
     /// Whether the caller restores the data of the claims afterwards.
     #[serde(default)]
@@ -117,7 +117,7 @@ struct Encoder<'a> {
     defined: BTreeSet<Arc<str>>,
 }
 
-/// Decodes a stored object.
+/// Decodes a stored object, and first decrypts it if necessary. Returns `None` if its key is missing or it is damaged.
 pub fn open(object: &Object, keyring: Option<&Keyring>) -> Option<Value> {
     let Key { resource, namespace, name } = &object.key;
     match object.sealing {

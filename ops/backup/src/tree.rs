@@ -24,7 +24,7 @@ pub const UNFINISHED: &str = "unfinished";
 #[derive(Clone, Debug)]
 pub struct Tree(pub PathBuf);
 
-/// A file of a tree.
+/// What a listing reports about one file. The content is not read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
     /// The path relative to the top of the tree.
