@@ -1,4 +1,8 @@
 //! Access to all servers of a cluster for a program on the host of one of them, which has the keys of the administrator.
+//!
+//! The keys are replaceable because servers renew the administrator's certificate and rotate the CA while a long-running
+//! caller, such as the load balancer of a local cluster, is connected. TLS presents a certificate only in the handshake, so
+//! new keys also need new connections.
 
 use std::path::Path;
 use std::sync::Arc;

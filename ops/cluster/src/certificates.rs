@@ -1,4 +1,8 @@
 //! The certificates of the server or worker node on this host, as its data directory contains them.
+//!
+//! This module never issues a certificate or calls the API, so it can also list those of a host that is stopped. To rotate
+//! them, it writes a marker file and polls until each certificate is newer than the marker. The running process does the
+//! renewal, because that process has to use the new certificates.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -132,7 +132,7 @@ fn following() -> [Value; 2] {
 /// The limits of a token.
 #[derive(Debug, Default)]
 pub(crate) struct Limits {
-    /// When it expires.
+    /// The end of the token's validity in the form of RFC 3339; `None` if the token never expires.
     pub expiration: Option<String>,
     /// How many nodes can join with it.
     pub uses: Option<u32>,

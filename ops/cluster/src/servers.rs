@@ -246,7 +246,7 @@ pub(crate) type Probing = Option<(String, http1::SendRequest<Empty<Bytes>>)>;
 /// What a server answers to a probe, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
-    /// It serves requests.
+    /// The server answers with a status below 500. A refusal counts too, because anonymous access may be disabled.
     Ready,
     /// It refuses connections or requests, for example while it starts or stops.
     Unready,

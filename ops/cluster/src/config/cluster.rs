@@ -28,9 +28,9 @@ pub const SERVICES: [&str; 2] = ["10.96.0.0/16", "fd00:10:96::/112"];
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct ClusterSettings {
-    /// The addresses of pods.
+    /// The ranges from which pods get their addresses.
     pub cluster_cidr: Ranges,
-    /// The addresses of Services.
+    /// The ranges from which Services get their cluster IPs.
     pub service_cidr: Ranges,
     /// The address of the cluster's DNS.
     pub cluster_dns: IpAddr,

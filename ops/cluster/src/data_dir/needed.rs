@@ -1,4 +1,8 @@
 //! The files that cannot be created again without harm: what makes each of them whole, and how to get it back.
+//!
+//! Generating a replacement would let the start succeed, but would invalidate credentials or leave Secrets unreadable.
+//! Unless a file can be repaired, the start is therefore refused until the file is back or the administrator has explicitly
+//! accepted the loss. What is left of an abandoned file is renamed, never deleted.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -31,7 +31,7 @@ pub(crate) const LEASES: Resource = Resource::namespaced("coordination.k8s.io", 
 /// The beginning of the name of the Lease, which the id of the token follows.
 pub(crate) const LEASE_PREFIX: &str = "kontiki-token-";
 
-/// The uses of a token.
+/// The number of nodes that may join with a token, and the nodes that have used it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Uses {
     pub(crate) max: usize,

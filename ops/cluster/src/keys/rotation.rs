@@ -50,7 +50,7 @@ static CHANGING: Mutex<()> = Mutex::new(());
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Request {
-    /// Only report.
+    /// Report the state of the keys, without waiting for a running rotation.
     Status,
     /// Create a key, and let all servers encrypt with it.
     Rotate,

@@ -1,4 +1,7 @@
 //! Reads the folder of manifests. A file counts only when two readings in a row have found it unchanged.
+//!
+//! A file that is still being written can be valid YAML with objects missing, and those objects would be deleted. For the
+//! same reason, a folder that cannot be listed completely counts as unreadable, not as a folder with fewer files.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read as _};

@@ -1,4 +1,8 @@
 //! Applies and deletes the objects of manifests. Its errors are texts, because they are only shown.
+//!
+//! Whether an object may be deleted depends on the annotations that it has in the cluster. The deletion therefore carries
+//! the uid and the resourceVersion that were read, and fails if the object was replaced or another file has applied it
+//! since.
 
 use std::collections::BTreeMap;
 

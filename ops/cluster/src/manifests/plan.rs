@@ -1,4 +1,8 @@
 //! What the cluster remembers of a manifest, and the decisions about its objects. Every doubt keeps an object.
+//!
+//! An object that is missing from a file was not necessarily removed on purpose: the file may be truncated, or the object
+//! may have moved to another file. Deletions therefore wait while any manifest is invalid, unreadable or different between
+//! servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -40,7 +40,7 @@ const SETTINGS: &str = crate::config::cluster::FILE;
 /// How long a server may take to answer. It may still be starting.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
-/// The cluster to join.
+/// The client with which a new server fetches the shared files and the members from a server of the cluster.
 pub struct Join {
     client: TokenClient,
 }

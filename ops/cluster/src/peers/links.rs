@@ -48,13 +48,13 @@ pub struct Link {
 /// The reason why a server has given no summary.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreported {
-    /// It does not answer.
+    /// The request for the summary got no reply.
     #[error("it sends no report")]
     Silent,
     /// The server runs a version that has no reports.
     #[error("its version does not report them")]
     EarlierVersion,
-    /// It starts or stops.
+    /// The server replies without a summary, because it is starting or stopping.
     #[error("it is starting or stopping")]
     NotRunning,
     /// The answer of the server cannot be decoded.

@@ -1,4 +1,7 @@
 //! The client for the pages that a server offers to holders of the join token. [`super::pages`] answers them.
+//!
+//! A joining host has no CA certificate yet, so the client verifies the server against the hash of the CA in the token. It
+//! sends the token only after that handshake has succeeded, because the token can grant full control of the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,8 @@
 //! The feature level of the cluster: the page on which a server shows and raises it, and the client of that page.
+//!
+//! The level rises only on request, because a server that lacks the new level can no longer start, which rules out a
+//! rollback. A member that does not answer blocks the request in the same way as one that is too old, because its version is
+//! unknown.
 
 use command::failure::{Code, Failure, Step};
 use http::Method;

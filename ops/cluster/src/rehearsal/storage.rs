@@ -1,4 +1,7 @@
 //! The volumes of a copy. It has only built-in ones, and none of them names a host or data of the original.
+//!
+//! Any other volume refers to storage that the original still uses, which the copy would mount and might delete together
+//! with the claim. Such a volume is left out. Its claim is kept but unbound, so that it can get an empty volume.
 
 use api_objects::copies::{LOCK, VolumeCopy};
 use api_objects::directories::{self, HOSTNAME, annotation};

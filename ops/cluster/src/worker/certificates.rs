@@ -29,7 +29,6 @@ const POLL: Duration = Duration::from_millis(100);
 /// The part of its validity after which a certificate is renewed, in percent.
 const RENEW_AFTER: i32 = 70;
 
-/// The purpose of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// The node as a client of the API.
@@ -38,7 +37,7 @@ pub(super) enum Purpose {
     Serving,
 }
 
-/// A stored certificate.
+/// A certificate of this node with its key, and the file that contains both.
 pub(super) struct Certificate {
     pub(super) issued: IssuedCertificate,
     path: PathBuf,

@@ -36,7 +36,7 @@ const READY_PAUSE: Duration = Duration::from_secs(5);
 const NEW_TOKEN: &str = "copy the file agent-token from the data directory of a server, or create a token with: \
                          kontiki token create";
 
-/// The cluster to join.
+/// The server that a new worker node contacts, and the token that the node presents to it.
 pub struct JoinTarget {
     /// `HOST:PORT` of a server.
     server: String,

@@ -38,7 +38,6 @@ pub enum TunnelMode {
     Never,
 }
 
-/// The tunnel of this node.
 pub(super) struct Tunnel {
     mode: TunnelMode,
     /// The address of the node agent, to which every stream leads.

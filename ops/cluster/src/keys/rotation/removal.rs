@@ -52,7 +52,7 @@ struct Order {
     ignores_backups: bool,
 }
 
-/// The entry `server-ID`.
+/// The entry `server-ID`, in which one server reports the keys that it still needs.
 #[derive(Serialize, Deserialize)]
 struct ServerReport {
     /// The entry `order` that is answered.

@@ -28,7 +28,7 @@ const NAMED_MAX: usize = 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// Only report.
+    /// Report the phase, the trusted generations and their dependents, without taking a step.
     Status,
     /// Let all servers trust a new generation.
     Trust,
