@@ -1,4 +1,8 @@
 //! Decides which findings are new for a receiver, and which are resolved. Pure.
+//!
+//! The plan compares the findings with what the receiver has got from any server, not with the previous round. A new leader
+//! therefore repeats nothing, and a failed delivery needs no separate retry. Limits apply to each namespace, so that a flood
+//! in one does not hide the findings of another.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

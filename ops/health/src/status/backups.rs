@@ -1,4 +1,8 @@
 //! Checks the backups of the objects: those that this server writes, and whether the cluster has any.
+//!
+//! The destination is listed on a separate thread, one list at a time, because it can be slow or hang and a status has a
+//! deadline. A delay counts only from the time when this server has had the schedule and a quorum, so that a restart or an
+//! outage is not reported as an overdue backup.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

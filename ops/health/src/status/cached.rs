@@ -1,4 +1,8 @@
 //! A value that is expensive to compute. One computation runs at a time, and continues if its callers give up.
+//!
+//! A check can take longer than a status waits. Cancelling it would mean that it never yields a result, and starting one for
+//! each caller would accumulate threads on a disk that hangs. The previous value is used only for a limited time, so that it
+//! cannot hide a check that hangs.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

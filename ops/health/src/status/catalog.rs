@@ -46,7 +46,7 @@ macro_rules! catalog {
         }
 
         impl Name {
-            /// Every name.
+            /// The names of all three groups, in the order of the catalog.
             pub const ALL: &[Self] = &[$(Self::$member,)* $(Self::$server,)* $(Self::$object,)*];
 
             /// The name as users see it.
@@ -239,7 +239,7 @@ impl Name {
 }
 
 impl Health {
-    /// Every state.
+    /// The states from best to worst. The metric `kontiki_health` has a series for each.
     pub const ALL: [Self; 4] = [Self::Healthy, Self::Unknown, Self::Degraded, Self::Unavailable];
 
     /// The word in JSON and in metrics.

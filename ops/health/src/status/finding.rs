@@ -18,13 +18,13 @@ const TEXTS_MAX: usize = 4;
 pub struct Finding {
     /// A [`Name`]. It is text, because a server of a later version may report names that this one does not know.
     pub name: String,
-    /// How urgent it is.
+    /// The urgency that the catalog assigns to the name.
     pub severity: Severity,
     /// What it is about, such as `server/s2` or `ingress/shop/web`; empty for the cluster.
     pub subject: String,
     /// The state of the cluster because of this finding.
     pub health: Health,
-    /// What is wrong.
+    /// Describes the problem to the user. It may quote text that users or other programs have written.
     pub what: String,
     /// What the user can do.
     pub fix: String,
@@ -48,7 +48,7 @@ pub struct Finding {
 /// One of the subjects of a finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// As in [`Finding`].
+    /// Names one affected object, in the same form as [`Finding::subject`].
     pub subject: String,
     /// What is wrong with this one.
     pub what: String,

@@ -1,4 +1,7 @@
 //! Puts each symptom behind its cause, so that a dead host is one incident and not a dozen findings. Pure.
+//!
+//! Symptoms are marked and reordered, never dropped, so the health still reflects all findings. The causes have a fixed
+//! order, which keeps two findings from explaining each other and ends every search for the first cause.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

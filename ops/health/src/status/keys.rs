@@ -1,4 +1,7 @@
 //! Checks the certificates and keys of this server, and whether a rotation waits for its next step.
+//!
+//! A running server has its keys in memory, so a damaged file or a failing KMS provider would otherwise show only at the
+//! next start. The checks therefore read the files again, and report the problem while the server still works.
 
 use std::path::Path;
 

@@ -1,4 +1,7 @@
 //! Runs the checks that a server makes of itself, side by side and each with a deadline.
+//!
+//! A disk, a KMS provider or the destination of the backups can hang, and that is when the status is needed. A check that
+//! misses its deadline therefore becomes a finding, and the results of the other checks are still reported.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -97,7 +100,7 @@ impl OwnChecks {
         &self.parts.backups.store
     }
 
-    /// The other members.
+    /// All members except this server; empty if it runs without peers.
     pub(super) fn others(&self) -> Vec<MemberInfo> {
         let Some(own) = self.store().own_member() else { return Vec::new() };
         self.store().members().into_iter().filter(|member| member.id != own.id).collect()

@@ -1,4 +1,7 @@
 //! Checks the process of this server: its readiness, its crashes and panics, and the clients that strain it.
+//!
+//! A process that is killed cannot record its end. The server therefore records each start and removes the record at an
+//! orderly shutdown, so a start that finds a record has followed a crash.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -43,7 +46,7 @@ pub(super) fn note_start(dir: &Path, now: Timestamp) -> usize {
     starts.iter().skip(1).filter(|start| now.duration_since(**start).abs() < CRASH_AGE_MAX).count()
 }
 
-/// Records an orderly shutdown.
+/// Removes the record of starts at an orderly shutdown, so that the next start does not count as a crash.
 pub(super) fn note_stop(dir: &Path) {
     // The file is missing if the disk was full.
     let _ = std::fs::remove_file(dir.join(STARTS));

@@ -262,7 +262,8 @@ impl Reporter {
         Some(Objects { inspection, manifests, writers: content::of_writers(&store.frozen(), now) })
     }
 
-    /// Must be called regularly.
+    /// The members that have been learners for too long. The time counts from the first call that saw each learner, so this
+    /// must be called regularly.
     fn late_learners(&self) -> Vec<MemberId> {
         let (members, mut since) = (self.store().members(), lock(&self.0.learners));
         let learners = members.iter().filter(|member| !member.is_voter);

@@ -1,4 +1,8 @@
 //! Reads objects for the checks, one page at a time. A list that several checks need is read once for a status.
+//!
+//! Each page is reduced to what the check keeps before the next one is read, so a check of all pods does not hold them all
+//! in memory. A list that exceeds the limit is an error, not a shorter list, because the unread objects would otherwise
+//! count as healthy.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -263,7 +267,7 @@ impl Sources {
         self.pages(resource, ("", "", METADATA), |_: IgnoredAny| None::<()>).await.map(drop)
     }
 
-    /// Lists one object.
+    /// Requests a list of at most one object, only to learn whether the API can serve this resource.
     pub(super) async fn try_first(&self, resource: &Resource) -> Result<(), Gap> {
         self.read::<IgnoredAny>(resource, resource.path("", "", "") + "?limit=1", JSON).await.map(drop)
     }

@@ -35,7 +35,6 @@ const LIST: &str = "kontiki volume list -A";
 #[derive(Debug, Default)]
 struct Volumes<'a> {
     nodes: &'a [Object],
-    /// The bound volumes.
     bound: Vec<Value>,
     /// The claims by their uid.
     claims: BTreeMap<String, Value>,
@@ -387,7 +386,7 @@ fn subject(volume: &Value) -> String {
     format!("persistentvolumeclaim/{}", claim(volume))
 }
 
-/// For [`listing`].
+/// The subject and the text with which a volume appears in a [`listing`].
 fn item(volume: &Value, detail: Option<&str>) -> (String, String) {
     (subject(volume), detail.map_or_else(|| claim(volume), |detail| format!("{} ({detail})", claim(volume))))
 }
