@@ -1,5 +1,9 @@
 //! Decides when the node enlarges a mounted volume, and reports the progress in its claim.
 //!
+//! A claim has one status for all nodes, but a volume with ReadWriteMany may have to grow on each of them. The agent
+//! therefore keeps the size that such a volume has on this node in a file, and enlarges the volume even if another node has
+//! already reported the expansion as complete.
+//!
 //! Upstream: `pkg/volume/util/operationexecutor`.
 
 use ::runtime::{PatchKind, Resource};
@@ -30,7 +34,7 @@ const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
 /// The directory of a pod with a file for each volume with ReadWriteMany: the size in bytes that it has on this node.
 const SIZES: &str = "volume-sizes";
 
-/// An expansion that is due.
+/// The size to which this node must enlarge a volume, and whether it reports the result in the claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Due<'a> {
     size: &'a str,

@@ -1,5 +1,8 @@
 //! Mounts below the agent's directories.
 //!
+//! There are two tests for a mount. [`is_mount_point`] only compares device numbers, so it misses a bind mount from the same
+//! file system. [`is_mounted`] finds that too, but reads the whole mount table.
+//!
 //! Upstream: `k8s.io/mount-utils`.
 
 use std::io;

@@ -1,5 +1,8 @@
 //! projected: several sources in one volume, among them service account tokens and certificates.
 //!
+//! The volume is always in memory, whatever its sources are, because tokens, keys and Secrets must not reach a disk. The
+//! agent reads all sources before it writes a file, so a source that fails leaves the previous content complete.
+//!
 //! Upstream: `pkg/volume/projected`.
 
 use futures::future::BoxFuture;

@@ -29,7 +29,7 @@ pub type Filters<'a> =
 /// One server with its store and its API. Clones share everything.
 #[derive(Clone)]
 pub struct Context {
-    /// The store.
+    /// The replica of the store in this server, which may lag behind the leader.
     pub store: Store,
     /// Opens the streams to nodes.
     pub api: ApiServer,
@@ -55,7 +55,7 @@ pub struct Server {
     pub id: String,
     /// The name of its node or host if no other server has it, and otherwise the id.
     pub name: String,
-    /// Its own node.
+    /// The name of the node that runs in this server; `None` if it has none or has not published it.
     pub node: Option<String>,
     /// Whether it has answered this server lately.
     pub is_live: bool,
@@ -115,7 +115,7 @@ impl Context {
         self.store.has(Feature::VolumeCopies)
     }
 
-    /// This server.
+    /// The entry of this server in [`Context::servers`]. If it is not listed, its id is also its name.
     pub fn own(&self) -> Server {
         let id = self.store.own_member().map(|member| member.id.to_string()).unwrap_or_default();
         let listed = self.servers().into_iter().find(|server| server.id == id);

@@ -18,7 +18,7 @@ use runtime::Resource;
 pub const VOLUMES: &str = "persistentvolumes";
 /// The resource of claims in the store.
 pub const CLAIMS: &str = "persistentvolumeclaims";
-/// Volumes in the API.
+/// The resource with which a client requests PersistentVolumes from the API.
 pub const PERSISTENT_VOLUMES: Resource = Resource::cluster("", "v1", VOLUMES, "PersistentVolume");
 
 /// All objects at one revision, with the keys for those that are encrypted.
@@ -126,7 +126,7 @@ impl Volume {
         (volume.claim_uid.as_str() == str_at(claim, "metadata.uid")).then_some(volume)
     }
 
-    /// The claim that it is bound to.
+    /// The claim that it is bound to. A claim that was created again with the same name does not count.
     pub fn bound_claim(&self, state: &StoredObjects) -> Option<Value> {
         let entry = state.find(CLAIMS, &self.namespace, &self.claim)?;
         state.decode(entry).filter(|_| *entry.object.uid == *self.claim_uid)

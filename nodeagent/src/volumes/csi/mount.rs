@@ -1,4 +1,8 @@
 //! Waits for the attachment of a volume, and asks its driver to stage and publish it.
+//!
+//! The pods of a node share one staged volume, so the agent holds the lock of the volume from the check for other pods until
+//! the volume is published. The record of a pod becomes `Ready` only after the change to its `fsGroup`, so that the next
+//! attempt repeats a change that has failed.
 
 use std::collections::HashMap;
 use std::path::Path;

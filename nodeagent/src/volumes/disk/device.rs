@@ -1,5 +1,9 @@
 //! Finds, formats, checks, mounts and removes the block device of a disk.
 //!
+//! Formatting cannot be undone, so the agent formats only a device that is certainly blank, that is not in use, and that the
+//! pod mounts writable. It neither formats nor repairs a device with other content than a file system, such as a partition
+//! table.
+//!
 //! Upstream: `k8s.io/mount-utils`.
 
 use std::path::{Path, PathBuf};

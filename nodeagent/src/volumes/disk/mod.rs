@@ -1,5 +1,8 @@
 //! iscsi and fc: a disk of a storage network. `iscsi` opens the session, and `device` finds and mounts the disk.
 //!
+//! Several pods may use one disk, and all disks of an iSCSI target share its sessions. The agent therefore records each use
+//! before it logs in, and decides from these records whether the end of a pod removes a disk or ends a session.
+//!
 //! Upstream: `pkg/volume/iscsi`, `pkg/volume/fc`.
 
 mod blank;

@@ -21,7 +21,7 @@ use crate::inventory::{StoredObjects, VOLUMES, Volume};
 pub struct Verifier<'a> {
     /// The directory or URL.
     pub dir: &'a Path,
-    /// A backup in it.
+    /// The backup in `dir` that is checked.
     pub backup: &'a Backup,
     /// The last state of that backup.
     pub state: &'a StoredObjects,

@@ -39,7 +39,7 @@ pub struct Source {
     pub destination: PathBuf,
     /// The name of the PersistentVolume that was backed up.
     pub volume: VolumeName,
-    /// The id of the snapshot.
+    /// Selects one backup in the repository of that volume.
     pub snapshot: SnapshotId,
 }
 

@@ -65,12 +65,12 @@ impl Password {
         Self::read(client).await?.ok_or_else(Self::missing)
     }
 
-    /// The text for restic.
+    /// The password in plain text, with which restic opens the repository of every volume.
     pub fn text(&self) -> &str {
         &self.0
     }
 
-    /// The key of one repository.
+    /// Derives the key that opens only the repository of this volume. A node gets this key instead of the password.
     pub(super) fn key(&self, volume: &VolumeName) -> RepositoryKey {
         RepositoryKey::derive(&self.0, volume)
     }

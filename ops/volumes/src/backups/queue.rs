@@ -1,4 +1,8 @@
 //! The volumes that are due, and the order in which one server backs them up. Namespaces take turns.
+//!
+//! In one common queue, a namespace with many or large volumes would delay the backups of all others. Each namespace
+//! therefore has its own queue, and none may take all places of the server. Small volumes may start beside backups that have
+//! run for a long time, which would otherwise hold their places until they end.
 
 use std::time::Duration;
 
@@ -18,7 +22,7 @@ const SMALL_BYTES_MAX: u64 = 1 << 30;
 /// The limit for all backups together, in case many volumes were taken for small.
 const WITH_LONG_MAX: usize = 3 * RUNNING_MAX;
 
-/// A volume that is due.
+/// A volume that needs a backup, with the facts that decide when it may begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Due {
     pub(super) volume: VolumeName,

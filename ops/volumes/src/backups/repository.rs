@@ -1,4 +1,7 @@
 //! The repositories in the folder `volumes` of a directory or an object store.
+//!
+//! Each volume has its own repository with its own key, so that a node cannot read the backups of other volumes. Equal data
+//! in two volumes is therefore stored twice. docs/decisions/0014-volume-backups.md gives the alternatives.
 
 use std::io;
 use std::ops::Range;
@@ -75,7 +78,8 @@ impl Destination {
         Ok(names.iter().filter_map(|name| self.repository(&VolumeName::new(name)).ok()).collect())
     }
 
-    /// The repository of a volume.
+    /// The repository of a volume, which need not exist. The name becomes a path, so only that of a built-in volume is
+    /// valid.
     pub fn repository(&self, volume: &VolumeName) -> Result<Repository, Failure> {
         if !directories::is_name(volume) {
             return Err(Failure::new(Code::Usage, format!("{volume} is not the name of a built-in volume")));

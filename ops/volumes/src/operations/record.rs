@@ -100,7 +100,7 @@ pub struct Record {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// No attempt runs.
+    /// The operation waits for its first attempt, or for the next one.
     #[default]
     Pending,
     /// The new data is written while the pods run.
@@ -191,7 +191,7 @@ impl Operation {
 }
 
 impl Record {
-    /// A request for these claims.
+    /// A pending operation on the claims with these names. The admission fills in their other fields.
     pub fn new(request: Request, namespace: &str, claims: impl IntoIterator<Item = String>) -> Self {
         Self {
             request,
@@ -224,7 +224,7 @@ impl Record {
         self.request.search().map_or(&[], |search| &search.skipped)
     }
 
-    /// As in [`Search::undo_revision`].
+    /// The revision whose restore gives the volumes back the data that this operation replaces.
     pub fn undo_revision(&self) -> Option<u64> {
         self.request.search()?.undo_revision
     }

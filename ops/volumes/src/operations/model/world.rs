@@ -158,7 +158,7 @@ impl World {
         world
     }
 
-    /// `SplitMix64`.
+    /// Returns the next pseudo-random number below `bound`, from the generator `SplitMix64`.
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,8 @@
 //! Decides which operations the servers request themselves: clones, and the recovery of nodes that are out of service.
+//!
+//! The id of such an operation is derived from the claim or the volume, so a repeated plan finds the existing record instead
+//! of requesting a second operation. A node that is only not Ready is never recovered automatically: its pods may still
+//! write, and only the taint of an administrator says that the host is off.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 

@@ -1,4 +1,7 @@
 //! Finds the nodes of volumes, and chooses the node for new data.
+//!
+//! After a restore of the cluster, the status of each Node comes from the backup and may be wrong. A node therefore counts
+//! as Ready or alive only when it has renewed its Lease since the restore.
 
 use std::collections::BTreeMap;
 

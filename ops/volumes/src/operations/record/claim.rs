@@ -89,7 +89,7 @@ pub struct Location {
     pub node: String,
     /// The host name label of the node, by which a PersistentVolume refers to it.
     pub host: String,
-    /// As in [`VolumeCopy`].
+    /// The id of the [`VolumeCopy`]; `None` for the directory of a volume of the type hostPath.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyId>,
 }

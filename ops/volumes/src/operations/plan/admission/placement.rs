@@ -1,4 +1,8 @@
 //! The last step of an admission: the node on which each volume is afterwards.
+//!
+//! The volumes that leave go to one node together, because a pod can mount only the volumes of its own node. A restore needs
+//! room for the whole volume a second time, because it writes the new data beside the old, which an interruption must leave
+//! intact.
 
 use std::collections::{BTreeMap, BTreeSet};
 

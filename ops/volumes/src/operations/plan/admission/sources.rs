@@ -1,4 +1,8 @@
 //! The step of an admission that gives each claim of a restore or a recovery its data.
+//!
+//! If the destination is a directory, each server may see different backups, so the step compares the offers of the servers
+//! and takes all backups from one of them. An automatic recovery fails if a claim has no backup or if its newest one was not
+//! found, because only a user may accept that loss of data.
 
 use std::time::Duration;
 
