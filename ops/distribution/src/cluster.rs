@@ -1,4 +1,7 @@
 //! The server that distributes images, and the objects that it reads from its store.
+//!
+//! A server reads objects directly from its store, but writes them through its API. Each update and deletion names the
+//! revision that the caller has read, so a decision from an outdated state fails instead of undoing a newer change.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,8 @@
 //! Checks who sends a request below `/kontiki/v1/images`, and passes it to its handler.
+//!
+//! A user needs a permission for the resource `images`, whereas the endpoints of nodes accept only the credentials of a
+//! node. The name of the node that asks comes from those credentials and never from a parameter, so that a node cannot ask
+//! for the images of another node's pods.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -97,7 +97,7 @@ impl IntendedUse {
     }
 }
 
-/// Runs all checks.
+/// Checks this host for the intended use. The kernel, the programs and the runtime are checked only if it runs pods.
 pub fn check(wanted: &IntendedUse) -> Vec<Finding> {
     let mut findings = Vec::new();
     if wanted.has_node {

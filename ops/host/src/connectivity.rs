@@ -32,9 +32,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// How long a check waits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// For a pod to start.
+    /// The time that a test pod has to start.
     pub start: Duration,
-    /// For a step to succeed.
+    /// The time during which a test pod repeats a step that fails.
     pub retry: Duration,
 }
 

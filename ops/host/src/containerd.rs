@@ -80,7 +80,7 @@ fn quoted(path: &Path, end: &str) -> json_tree::Value {
     format!("{}{end}", path.display()).into()
 }
 
-/// The file config.toml.
+/// Formats the settings as the file config.toml of containerd.
 impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // NRI and the streams get addresses that another containerd on this host does not use. Without the internal

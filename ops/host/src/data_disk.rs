@@ -1,4 +1,7 @@
 //! Keeps a server, an agent or a witness from beginning anew in a data directory whose disk is late or absent.
+//!
+//! An empty directory may be the mount point of a disk that is not mounted yet, and a server would create a new cluster in
+//! it. The directory therefore has a mark that is also recorded outside it, and the start waits until the two agree.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -8,7 +8,7 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// Nothing needs attention.
+    /// The check has passed, and the user has nothing to do.
     Ok,
     /// It works, but not as well as it could.
     Warn,
@@ -28,7 +28,7 @@ pub struct Finding {
     /// What the user can do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
-    /// What `--fix` does.
+    /// The change that `--fix` makes; `None` if the command cannot correct the finding itself.
     #[serde(skip)]
     pub(crate) repair: Option<Repair>,
 }
@@ -38,7 +38,7 @@ pub struct Finding {
 pub(crate) enum Repair {
     /// Loads a kernel module.
     Module(&'static str),
-    /// Sets a sysctl.
+    /// Sets the sysctl with this key to this value, now and for later starts of the host.
     Sysctl(&'static str, u64),
 }
 

@@ -45,7 +45,7 @@ struct File {
     text: String,
 }
 
-/// The files of an installation.
+/// The files that an installation will write. Planning them changes nothing on the host.
 #[derive(Debug)]
 pub struct Installation {
     files: Vec<File>,
@@ -98,7 +98,7 @@ impl Installation {
         Ok(Self { files, binary })
     }
 
-    /// Writes the files.
+    /// Writes the planned files, and copies this program to its place unless it is there. It does not start the service.
     ///
     /// # Errors
     /// The caller is not root, or a file cannot be written.

@@ -20,11 +20,11 @@ const MESSAGES_BYTES_MAX: u64 = 64 << 10;
 /// A program that keeps images on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
-    /// Through `docker save`.
+    /// The archive of an image comes from `docker save`.
     Docker,
-    /// Through `podman save`.
+    /// The archive of an image comes from `podman save`.
     Podman,
-    /// Through `ctr images export`.
+    /// The archive of an image comes from `ctr images export`.
     Containerd,
 }
 

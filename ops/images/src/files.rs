@@ -1,4 +1,7 @@
 //! The files of a tar archive or of a directory, by their names. No name and no link leads outside.
+//!
+//! An archive is untrusted, so it is never unpacked. A file is a range of bytes in the archive, and a link is resolved in
+//! the table of its entries instead of in the file system of the host.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,5 +1,9 @@
 //! Collects the blobs of an image from the files of an archive, and verifies each against its digest.
 //!
+//! An archive often has only some of the platforms that its index names. An absent platform is therefore reported as
+//! omitted, and the index stays unchanged so that the image keeps its digest. A missing layer of a platform whose
+//! configuration is present counts as damage.
+//!
 //! Upstream: `github.com/containerd/containerd/v2/core/images/archive`.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,7 +10,7 @@ const NAMES_MAX: usize = 200;
 /// What an archive calls an image.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Label {
-    /// A complete name.
+    /// A name with its registry and its tag, such as `docker.io/library/hello:latest`.
     Name(String),
     /// A tag without a repository, which is all that an OCI layout needs to have.
     Tag(String),

@@ -105,7 +105,7 @@ fn pid_file(cluster: &Cluster) -> std::path::PathBuf {
 }
 
 impl Balancer {
-    /// Runs until SIGTERM.
+    /// Forwards connections until SIGTERM, and then removes the pid file.
     ///
     /// # Errors
     /// A port is in use, or the namespace of the cluster is missing.

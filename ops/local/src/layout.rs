@@ -19,7 +19,7 @@ pub struct Cluster {
 pub enum Role {
     /// A control-plane replica and a worker node.
     Server,
-    /// A worker node.
+    /// A worker node without a server.
     Agent,
     /// A third vote, without a node.
     Witness,
@@ -56,7 +56,7 @@ impl Cluster {
         &self.root
     }
 
-    /// The administrator's kubeconfig.
+    /// The path of the kubeconfig that has the permissions of the administrator.
     pub fn kubeconfig(&self) -> PathBuf {
         self.root.join("kubeconfig")
     }
@@ -146,7 +146,7 @@ impl Host {
         format!("h{}", self.number)
     }
 
-    /// The host's address.
+    /// The IPv4 address in the network of the cluster, which ends with the number of the host.
     pub fn address(&self) -> Ipv4Addr {
         Ipv4Addr::new(172, 30, 0, self.number)
     }

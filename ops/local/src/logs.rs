@@ -38,7 +38,7 @@ enum Unit {
 }
 
 impl Logs {
-    /// Prints the log.
+    /// Prints the log of the chosen process of a host. A reader that closes the pipe early causes no failure.
     ///
     /// # Errors
     /// There is no such cluster, host or log.

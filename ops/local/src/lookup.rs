@@ -47,7 +47,7 @@ impl ExistingCluster {
         &self.0.name
     }
 
-    /// The administrator's kubeconfig.
+    /// The path of the kubeconfig that has the permissions of the administrator.
     pub fn kubeconfig(&self) -> PathBuf {
         self.0.kubeconfig()
     }

@@ -1,4 +1,8 @@
 //! The value of `--port`: a port of this machine and what it leads to.
+//!
+//! Docker's form `8080:80` names the port of one container, but many pods of a cluster may have that port. The target is
+//! therefore a Service or a node port, and the parser answers Docker's forms with the text that the user should write
+//! instead.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +16,7 @@ const NODE_PORTS: std::ops::RangeInclusive<u16> = 30000..=32767;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Published {
-    /// Port on 127.0.0.1.
+    /// The TCP port of 127.0.0.1 on which the load balancer listens.
     pub port: u16,
     pub(crate) to: PortTarget,
 }

@@ -21,7 +21,7 @@ pub enum Verdict {
     Pass,
     /// It does not meet the control.
     Fail,
-    /// The operator decides.
+    /// Kontiki cannot decide the control, so the operator must assess it.
     Manual,
     /// The control concerns something that the installation does not have.
     NotApplicable,

@@ -1,4 +1,7 @@
 //! The ports that a server or a worker node listens on.
+//!
+//! The check reads the socket tables of the kernel instead of binding each port. The tables lead to the process that has the
+//! port, so a finding can name that process, and the ports of the installed service do not count as a conflict.
 
 use std::fs;
 

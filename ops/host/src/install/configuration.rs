@@ -1,4 +1,7 @@
 //! The configuration file that `kontiki install` makes from the flags it was given.
+//!
+//! The file gets only the flags that the user has typed, and no defaults or values from the environment. Paths become
+//! absolute, because the service does not run in the working directory of the command.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;

@@ -1,4 +1,8 @@
 //! Removes an installation with everything that it has left on the host.
+//!
+//! The command deletes only the folders that Kontiki creates in a data directory, because the user may keep other files
+//! there. It stops the service first, so that the node agent and the service proxy do not create the pods and the network
+//! rules again.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};

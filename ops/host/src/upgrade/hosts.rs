@@ -1,4 +1,8 @@
 //! Decides which hosts an upgrade changes, in which order, and whether a host may be changed.
+//!
+//! An address or an SSH destination may lead to another machine than the intended one. The machine must therefore identify
+//! itself before its binary is replaced: a server by its member id, a witness by its certificate, and a worker node by the
+//! boot id in its Node.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -27,7 +31,7 @@ pub struct Host {
     pub id: String,
     /// The address of the host in the cluster, without a port.
     pub address: Option<String>,
-    /// The name of its Node.
+    /// The name of its Node; `None` for a witness, and for a server without a node.
     pub node: Option<String>,
     /// The version of Kontiki. A worker node without one runs another kubelet.
     pub version: Option<String>,

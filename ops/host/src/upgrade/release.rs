@@ -1,4 +1,8 @@
 //! Reads a release from a folder or a URL, and verifies its archives and packages.
+//!
+//! All hosts run the binary as root, and the checksum of each file comes from SHA256SUMS. One checksum of that list
+//! therefore pins the whole release. Plain HTTP is refused without it, because an attacker on the network could replace the
+//! list together with the files.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -124,7 +128,7 @@ fn archives(text: &str) -> Result<(String, BTreeMap<String, String>), &'static s
     if versions.is_empty() { Ok(first) } else { Err("its SHA256SUMS lists several versions") }
 }
 
-/// Returns the checksum.
+/// Returns the SHA-256 of a file in hexadecimal digits. Fails if `expected` is given and differs.
 fn verify(name: &str, mut file: impl std::io::Read, expected: Option<&str>) -> Result<String, Failure> {
     let (mut context, mut buffer) = (Context::new(&SHA256), vec![0; 1 << 16]);
     while let count @ 1.. = file.read(&mut buffer).step(&format!("cannot read {name}"))? {

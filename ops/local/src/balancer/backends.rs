@@ -1,4 +1,7 @@
 //! The hosts that connections can be forwarded to, and the health of their servers.
+//!
+//! Health only orders the servers and never excludes one, so a client still reaches a server while none is ready. For the
+//! same reason, the balancer gives up a silent server only while another one is ready.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,7 +32,7 @@ const LIST_EVERY: Duration = Duration::from_secs(1);
 pub struct Backends {
     cluster: Cluster,
     servers: Mutex<BTreeMap<String, Server>>,
-    /// Distributes connections evenly.
+    /// Rotates the list of servers for each connection, so that servers of equal health take turns.
     turn: AtomicUsize,
 }
 

@@ -1,5 +1,9 @@
 //! The providers of an EncryptionConfiguration, except `kms`. An encrypted value begins with `k8s:enc:PROVIDER:v1:KEY:`.
 //!
+//! Decryption tries the keys of all items, because the prefix of a value names its key, and the first provider of a resource
+//! may have changed since the value was written. The keys of a KMS provider are not in the file, so such a cluster can be
+//! imported only from its running API server.
+//!
 //! Upstream: `k8s.io/apiserver/pkg/server/options/encryptionconfig`, `k8s.io/apiserver/pkg/storage/value/encrypt`.
 
 use std::path::Path;

@@ -123,7 +123,7 @@ impl Snapshot {
     }
 }
 
-/// Writes a snapshot.
+/// Builds a snapshot of etcd key by key. The file is valid only after [`Writer::finish`].
 pub struct Writer {
     database: bolt::Writer,
     last: u64,

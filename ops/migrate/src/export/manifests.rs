@@ -1,4 +1,7 @@
 //! Turns objects that were read from a cluster into manifests for another one.
+//!
+//! The other cluster assigns its own uids and runs its own controllers. A manifest therefore has no owner references,
+//! selectors or claim references that contain a uid, and objects that a controller creates get no manifest.
 
 use api_objects::tree::{at, at_mut, list_at, list_at_mut, remove, str_at};
 use json_tree::Value;

@@ -278,7 +278,7 @@ impl Objects {
     }
 }
 
-/// A random UUID.
+/// Returns a random UUID of version 4.
 fn uid() -> String {
     let mut bytes = [0u8; 16];
     aws_lc_rs::rand::fill(&mut bytes).expect("the operating system has randomness");

@@ -1,4 +1,7 @@
 //! The authorities of the source and its key that signs tokens, in the folders of kubeadm and k0s, or of k3s and RKE2.
+//!
+//! The new cluster takes these keys over, so that existing kubeconfigs, kubelets and pods keep their access. k3s and RKE2
+//! have separate CAs for servers and clients; the new cluster trusts both, and signs with that of the servers.
 
 use std::path::Path;
 
@@ -38,7 +41,7 @@ const FIX: &str =
 
 /// The CAs of the source, and its key that signs tokens.
 pub struct Pki {
-    /// The authority that signs.
+    /// The CA with which the new cluster signs certificates. Of two CAs, it is that of the servers.
     authority: Authority,
     /// Both authorities, if clients have one of their own.
     lineage: Option<Lineage>,

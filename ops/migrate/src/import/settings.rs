@@ -1,4 +1,8 @@
 //! Derives the settings of the new cluster from what the source shows.
+//!
+//! No single object has the settings of every distribution, so each setting has a list of places, and the first value that
+//! is found counts. The address ranges are then compared with the addresses of Services and nodes, because a default or a
+//! flag may be wrong and the ranges cannot be changed after the import.
 
 use std::collections::BTreeMap;
 
