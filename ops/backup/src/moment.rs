@@ -1,7 +1,7 @@
 //! The value of `--at`.
 //!
 //! The parser accepts times as `date` and common logs print them, so that a user can paste the time of an incident. It
-//! refuses a date and time that the local zone skips or repeats, unless the text settles the offset, because a guess could
+//! refuses a time that the local zone skips or repeats, unless the text settles the offset, because a guess could
 //! restore the wrong state.
 
 use std::str::FromStr;
@@ -73,7 +73,7 @@ impl Moment {
         }
         let today = || {
             let time = text.parse().ok().filter(|_| text.find(':') == Some(2))?;
-            Some(now.with().time(time).build().ok()?.timestamp())
+            now.time_zone().to_ambiguous_timestamp(now.date().to_datetime(time)).unambiguous().ok()
         };
         text.parse().ok().or_else(today).or_else(|| pasted(text, now.time_zone())).map(Self::Time)
     }
@@ -175,6 +175,16 @@ mod tests {
             ("", "refused"),
         ] {
             assert_eq!(read(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_time_of_today_that_the_zone_skips_or_repeats_is_refused() {
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        for day in ["2026-03-29T12:00:00Z", "2026-10-25T12:00:00Z"] {
+            let now = day.parse::<Timestamp>().unwrap().to_zoned(zone.clone());
+            assert!(Moment::parse("02:30", &now).is_none(), "{day}");
+            assert!(Moment::parse("03:30", &now).is_some(), "{day}");
         }
     }
 }
