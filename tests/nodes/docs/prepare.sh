@@ -114,6 +114,16 @@ check_that_the_server_is_gone() {
     ! echo "$devices" | grep -e cni0 -e kontiki || exit 1
 }
 
+# A mount point cannot be removed, which must not end the command before the binary and the settings are gone.
+check_that_a_disk_for_volumes_is_emptied() {
+    disk=/var/lib/kontiki/volumes
+    mkdir -p $disk && mount -t tmpfs disk $disk && touch $disk/data
+    kontiki uninstall --yes
+    test -z "$(ls -A $disk)"
+    umount $disk && rmdir $disk /var/lib/kontiki
+    check_that_files_and_rules_are_gone
+}
+
 send_credentials_of_the_bucket() {
     printf '%s\n' AWS_ACCESS_KEY_ID=kontiki AWS_SECRET_ACCESS_KEY=not-a-secret AWS_REGION=test AWS_ENDPOINT=http://10.0.0.12:8333 \
         AWS_ALLOW_HTTP=true >s3.env

@@ -137,9 +137,12 @@ fn node_options(value: &impl Fn(&str) -> Option<String>) -> Result<nodeagent::Op
 /// Removes a file or a directory. Returns whether it existed.
 fn remove(path: &Path) -> std::io::Result<bool> {
     let result = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+    let is_empty = || std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
     match result {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+        // The mount point of a disk stays, empty.
+        Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy && is_empty() => Ok(true),
         Err(error) => Err(error),
     }
 }
