@@ -82,9 +82,12 @@ pub(super) async fn mount(request: Request<'_>, source: &Value, name: &str) -> R
     shared.state.put(&format!("{}/{}", spec::uid(request.pod), request.volume.name), Some(&mounted)).await?;
     call(&mounted.driver, &["mount", &mounted.path, &options]).await?;
     if source["readOnly"] != true && capabilities["fsGroup"] != false {
-        ownership::give_to_pod(&request.context.shared.recorder, path, request.pod)
-            .await
-            .map_err(VolumeError::io("change the group of", path))?;
+        let changed = ownership::give_to_pod(&shared.recorder, path, request.pod).await;
+        if changed.is_err() {
+            // A volume that stays mounted counts as set up, and the pod would start without its group.
+            call(&mounted.driver, &["unmount", &mounted.path]).await?;
+        }
+        changed.map_err(VolumeError::io("change the group of", path))?;
     }
     Ok(())
 }
