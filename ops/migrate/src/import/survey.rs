@@ -201,7 +201,7 @@ impl Survey {
         self.hosts.push(Host { name: format!("pods/kube-system/{name}"), is_server, options });
         let image = str_at(container, "image").split('@').next().unwrap_or_default();
         let tag = image.rsplit(':').next().unwrap_or_default();
-        if program == API_SERVER && minor(tag) > minor(&self.server_version) {
+        if is_server && program == API_SERVER && minor(tag) > minor(&self.server_version) {
             tag.clone_into(&mut self.server_version);
         }
     }
