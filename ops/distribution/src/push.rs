@@ -168,7 +168,7 @@ impl<'a> Push<'a> {
         if let Some(stored) = stored
             && let Err(error) = copies::repair(self.cluster, stored).await
         {
-            tracing::warn!(image = image.name, %error, "failed to record the second copy of a pushed image");
+            tracing::warn!(image = image.name, %error, "failed to record the second replica of a pushed image");
         }
         let state = self.cluster.recent().await;
         if let Some(stored) = read(&state) {

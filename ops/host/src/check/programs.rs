@@ -43,7 +43,7 @@ pub(super) fn check_volumes() -> Finding {
         } else {
             "mount a disk with ext4, xfs or btrfs on /var/lib/kontiki/volumes"
         };
-        Finding::warn("volumes", format!("the host cannot mount images, {unlimited}: {obstacle}"), fix)
+        Finding::warn("volumes", format!("the host cannot mount volume files, {unlimited}: {obstacle}"), fix)
     } else if lacks(&["mkfs.xfs", "xfs_growfs"]) {
         let text = "xfsprogs is missing, so large volumes get ext4, whose backups pause pods for longer";
         Finding::warn("volumes", text, packages::advice(&["xfsprogs"]))

@@ -185,7 +185,7 @@ impl Admission<'_> {
         }
         let is_movable = &mut |name: &str| {
             let claim = self.objects.get(CLAIMS, namespace, name);
-            claim.is_some_and(|claim| !volumes::is_ephemeral(&claim))
+            claim.is_some_and(|claim| !volumes::goes_with_pod(&claim))
                 && volumes::bound(self.objects, namespace, name).is_some()
         };
         let named = claims.iter().map(|claim| claim.name.clone()).collect();
@@ -379,7 +379,7 @@ fn check_lasting(claim: &Value, label: &str) -> Result<(), Failure> {
     if objects::is_being_deleted(claim) {
         return Err(conflict(format!("the claim {label} is being deleted")));
     }
-    if volumes::is_ephemeral(claim) && !str_at(claim, "spec.volumeName").is_empty() {
+    if volumes::goes_with_pod(claim) && !str_at(claim, "spec.volumeName").is_empty() {
         return Err(conflict(format!("the claim {label} belongs to an ephemeral volume"))
             .why("it would be deleted together with its pod")
             .fix("delete the pod; its successor gets a new volume"));

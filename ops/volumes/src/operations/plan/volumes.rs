@@ -18,7 +18,7 @@ pub fn claims_on(objects: &dyn Objects, host: Option<&str>) -> BTreeMap<String, 
             && host.is_none_or(|host| directories::hostname(&volume) == host);
         let (namespace, name) =
             (str_at(&volume, "spec.claimRef.namespace"), str_at(&volume, "spec.claimRef.name"));
-        let is_its = |claim: &Value| is_bound(claim, &volume) && !is_ephemeral(claim);
+        let is_its = |claim: &Value| is_bound(claim, &volume) && !goes_with_pod(claim);
         if is_there && objects.get(CLAIMS, namespace, name).as_ref().is_some_and(is_its) {
             found.entry(namespace.to_owned()).or_default().push(name.to_owned());
         }
@@ -44,7 +44,7 @@ pub fn left_on(objects: &dyn Objects, host: &str) -> Vec<LeftBehind> {
             .get(CLAIMS, namespace, name)
             .filter(|claim| is_bound(claim, volume))
         {
-            Some(claim) if is_ephemeral(&claim) => ("it is ephemeral, and ends with its pod", false),
+            Some(claim) if goes_with_pod(&claim) => ("it is ephemeral, and ends with its pod", false),
             _ if VolumeCopy::of(volume).is_none() => {
                 ("it is no built-in volume; use the tools of its storage driver", true)
             }
@@ -101,8 +101,9 @@ pub fn leave_replicas(
     left
 }
 
-/// Whether a claim is deleted together with a pod.
-pub(super) fn is_ephemeral(claim: &Value) -> bool {
+/// Whether a claim is deleted together with a pod. Any pod among its owners counts, not only the controller of an ephemeral
+/// volume, because an operation deletes the pods of its claims.
+pub(super) fn goes_with_pod(claim: &Value) -> bool {
     list_at(claim, "metadata.ownerReferences").iter().any(|owner| owner["kind"] == "Pod")
 }
 
