@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use api_objects::directories::annotation;
 use api_objects::provisioning::SELECTED_NODE;
+use api_objects::tree::at;
 use json_tree::Value;
 use runtime::{View as _, failure};
 
 use super::Scheduler;
-use super::storage::VolumeChoice;
+use super::storage::{Object, VolumeChoice};
 use super::view::Pod;
 use crate::resources;
 use crate::volumes::plan;
@@ -43,30 +44,40 @@ impl Scheduler {
 
     async fn request_volume(&self, node: &str, choice: &VolumeChoice) -> Result<(), kube::Error> {
         let claim = &choice.claim;
-        let Some(volume) = &choice.volume else {
-            if annotation(&claim.tree, SELECTED_NODE) == Some(node) {
-                return Ok(());
-            }
-            let mut wanted = claim.tree.clone();
-            plan::annotate(&mut wanted, SELECTED_NODE, node);
-            let metadata = claim.metadata();
-            let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
-            let Err(error) = self.client.update(&resources::CLAIMS, place, &wanted).await else {
-                return Ok(());
-            };
-            if !failure::is_conflict(&error) {
-                return Err(error);
-            }
-            // Another pod of a shared claim may have made the same request.
-            let present: Value = self.client.get(&resources::CLAIMS, place.0, place.1).await?;
-            return if annotation(&present, SELECTED_NODE) == Some(node) { Ok(()) } else { Err(error) };
-        };
+        let Some(volume) = &choice.volume else { return self.select_node(node, claim).await };
         match plan::volume_side(&volume.tree, &claim.tree) {
             Some(bound) => {
                 let place = ("", volume.metadata.name.as_str(), "");
                 self.client.update(&resources::VOLUMES, place, &bound).await.map(drop)
             }
             None => Ok(()),
+        }
+    }
+
+    /// Asks the provisioner of a claim for a volume on the node.
+    async fn select_node(&self, node: &str, claim: &Object) -> Result<(), kube::Error> {
+        let place = (claim.metadata.namespace.as_str(), claim.metadata.name.as_str(), "");
+        let write = async |mut wanted: Value| {
+            if annotation(&wanted, SELECTED_NODE) == Some(node) {
+                return Ok(());
+            }
+            plan::annotate(&mut wanted, SELECTED_NODE, node);
+            self.client.update(&resources::CLAIMS, place, &wanted).await.map(drop)
+        };
+        let error = match write(claim.tree.clone()).await {
+            Err(error) if failure::is_conflict(&error) => error,
+            written => return written,
+        };
+        // Another pod of a shared claim may have made the same request. And a new pod changes the condition `Unused` of its
+        // claim at this very moment, which does not affect the choice.
+        let present: Value = self.client.get(&resources::CLAIMS, place.0, place.1).await?;
+        let is_same = ["spec", "metadata.uid", "metadata.annotations", "metadata.deletionTimestamp"]
+            .iter()
+            .all(|path| at(&present, path) == at(&claim.tree, path));
+        if is_same || annotation(&present, SELECTED_NODE) == Some(node) {
+            write(present).await
+        } else {
+            Err(error)
         }
     }
 

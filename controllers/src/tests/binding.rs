@@ -9,7 +9,7 @@ use api_objects::provisioning::SELECTED_NODE;
 use json_tree::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::proxy::Proxy;
+use self::proxy::{Fault, Proxy};
 use super::{Api, add_node, pass, using};
 use crate::scheduler::{Config, run};
 
@@ -153,4 +153,23 @@ async fn a_pod_that_is_deleted_while_it_waits_for_its_volume_is_not_bound() {
     pass(5).await;
     provision(&api, "east").await;
     assert_eq!(api.get("pods", "db")["spec"]["nodeName"], Value::Null);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_change_of_the_status_of_a_claim_leaves_its_choice_valid() {
+    let unused = json!({ "status": { "conditions": [{ "type": "Unused", "status": "False" }] } });
+    let larger = json!({ "spec": { "resources": { "requests": { "storage": "9Gi" } } } });
+    for (change, is_valid) in [(unused, true), (larger, false)] {
+        let api = Api::new();
+        add_waiting_pod(&api, json!({}));
+        let proxy = Proxy::to(&api);
+        proxy.fail("PUT persistentvolumeclaims/data", Fault::Late);
+        let _scheduling = start_with(&proxy.client(), Config::default());
+        pass(5).await;
+        proxy.repair();
+        api.merge(CLAIMS, "data", change);
+        pass(30).await;
+        assert!(api.get(CLAIMS, "data")["metadata"]["annotations"][SELECTED_NODE].is_string());
+        assert_eq!(api.get("pods", "db")["status"]["conditions"].is_null(), is_valid);
+    }
 }

@@ -13,6 +13,8 @@ pub(super) enum Fault {
     Refused,
     /// The request gets no answer.
     Stuck,
+    /// The request reaches the API after ten seconds.
+    Late,
     /// An API without objects answers, as a cache would that is behind.
     Empty,
 }
@@ -69,6 +71,10 @@ impl Proxy {
                     .unwrap());
             }
             Some(Fault::Stuck) => std::future::pending().await,
+            Some(Fault::Late) => {
+                crate::tests::pass(10).await;
+                &self.api
+            }
             Some(Fault::Empty) => &self.empty,
             None => &self.api,
         };
