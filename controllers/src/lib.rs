@@ -67,6 +67,7 @@ pub use volumes::local_storage_class;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use kinds::gates::Behavior;
 use runtime::events::Style;
 use runtime::{Cache, Client, Object, Queue, Recorder, Source};
 use serde::de::DeserializeOwned;
@@ -200,6 +201,8 @@ pub struct Options {
     pub node_grace: jiff::SignedDuration,
     /// Limits and rates.
     pub settings: Settings,
+    /// The feature gates of the cluster. The caller starts the controllers again when they change.
+    pub gates: kinds::Gates,
     /// Where the controllers count their work.
     pub metrics: Metrics,
     /// The term of the leader on which the controllers run. Their Lease shows it.
@@ -223,6 +226,7 @@ impl Options {
             controllers: Controller::ALL.to_vec(),
             node_grace: NODE_GRACE,
             settings: Settings::default(),
+            gates: kinds::Gates::default(),
             metrics: Metrics::default(),
             term: None,
             is_elected: false,
@@ -317,6 +321,9 @@ fn start(
     }
     if let Some(authority) = options.certificates.clone().filter(|_| wanted(Controller::Certificates)) {
         certificates::start(&mut starter, authority);
+    }
+    if wanted(Controller::StorageProtection) && options.gates.enables(Behavior::ReportUnusedClaims) {
+        protection::unused::start(&mut starter, &storage.claims, &pods);
     }
     start_storage(&mut starter, &storage, (&pods, &nodes), &wanted);
     if wanted(Controller::HorizontalPodAutoscaler) {

@@ -1,5 +1,5 @@
 //! Runs the controllers and the scheduler while this member leads. Their writes carry the term, so that the store
-//! refuses them in any other term.
+//! refuses them in any other term. They start again when the CA or a feature gate changes, so both are constants for them.
 //!
 //! Upstream: `cmd/kube-controller-manager/app`.
 
@@ -10,6 +10,7 @@ use access::UserInfo;
 use apiserver::ApiServer;
 use controllers::{Controller, DecodedPods};
 use futures::future::{FutureExt as _, OptionFuture, join_all};
+use kinds::Gates;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::config::features::{Feature, Features};
 use kontiki_cluster::succession::Issuer;
@@ -77,11 +78,12 @@ pub(super) fn spawn(
             let api = api.pinned().await;
             issuer.mark_unchanged();
             let term = *leadership.borrow_and_update();
+            let gates = api.gates();
             let until = stop.child_token();
             let running = term.map(|term| {
                 let (api, parts) = (api.clone(), parts.clone());
                 tokio::spawn(restarting("leader", until.clone(), move |until| {
-                    lead(api.clone(), term.0, parts.clone(), until)
+                    lead(api.clone(), term.0, gates, parts.clone(), until)
                 }))
             });
             let stopped = tokio::select! {
@@ -89,6 +91,7 @@ pub(super) fn spawn(
                 changed = leadership.changed() => changed.is_err(),
                 Ok(()) = issuer.changed() => false,
                 () = api.outdated() => false,
+                () = api.gates_changed(gates) => false,
             };
             until.cancel();
             if let Some(running) = running {
@@ -122,7 +125,7 @@ async fn stand_by(client: kube::Client, store: Store, pods: DecodedPods) {
     }
 }
 
-async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: CancellationToken) {
+async fn lead(api: ApiServer, term: u64, gates: Gates, parts: ControllerInputs, until: CancellationToken) {
     if parts.is_paused {
         until.run_until_cancelled(warn_paused()).await;
         return;
@@ -145,6 +148,7 @@ async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: Cancell
     options.registered_until = api.reset_at();
     options.node_grace = parts.node_grace;
     options.settings = parts.settings;
+    options.gates = gates;
     options.cluster_cidrs = parts.cluster.cluster_cidr.texts();
     if parts.is_for_tests {
         options.controllers = vec![Controller::Namespace, Controller::GarbageCollector];
@@ -155,8 +159,9 @@ async fn lead(api: ApiServer, term: u64, parts: ControllerInputs, until: Cancell
         runtime::Client::new(client::local(&api, approver.clone(), ingress::STATUS_MANAGER, Some(term)));
     let has = |part| parts.features.as_ref().is_none_or(|features| features.has(part));
     let controllers = has(Feature::Controllers).then(|| controllers::run(manager, options, until.clone()));
+    let config = parts.scheduler.with_gates(gates);
     let scheduling = has(Feature::Scheduler)
-        .then(|| controllers::scheduler::run(scheduler, parts.scheduler, term, parts.metrics, until.clone()));
+        .then(|| controllers::scheduler::run(scheduler, config, term, parts.metrics, until.clone()));
     let classes = parts.features.as_ref().map(|features| {
         let client = runtime::Client::new(client::local(&api, approver.clone(), "kontiki", Some(term)));
         let (dns, has_ingress) = (parts.cluster.cluster_dns, features.has(Feature::Ingress));

@@ -7,7 +7,8 @@ mod table;
 
 use json_tree::Value;
 
-pub use self::table::{GATES, Gate};
+use self::table::Field;
+pub use self::table::{Behavior, GATES, Gate};
 use crate::Resource;
 use crate::field::{BadValue, Errors};
 use crate::members::{change_at, change_items, shares};
@@ -74,6 +75,11 @@ impl Gates {
         GATES.iter().filter(move |gate| self.has(gate))
     }
 
+    /// Whether an enabled gate brings this behavior.
+    pub fn enables(self, behavior: Behavior) -> bool {
+        GATES.iter().any(|gate| gate.behavior == Some(behavior) && self.has(gate))
+    }
+
     /// Whether the list names a gate that servers from before the preview do not know.
     pub fn lists_newer(self) -> bool {
         GATES.iter().zip(self.listed).any(|(gate, listed)| listed.is_some() && !gate.is_older)
@@ -87,27 +93,40 @@ impl Gates {
 
     /// Removes the fields of disabled gates, unless the stored object has them, and sets the defaults of enabled ones.
     pub(crate) fn apply(self, resource: &Resource, new: &mut Value, old: Option<&Value>) {
-        // All gated fields are in kinds with a pod's spec.
-        let Some(spec) = pod_spec(resource) else { return };
+        self.set_defaults(resource, new, old);
         let old = old.unwrap_or(&Value::Null);
         if shares(new, old, "spec") {
             return;
         }
+        if let Some(spec) = pod_spec(resource) {
+            self.drop_pod_fields(spec, new, old);
+        }
+        for (gate, field) in fields_of(resource) {
+            if !self.has(gate) && at(old, field.path).is_none() {
+                remove(new, field.path);
+            }
+        }
+    }
+
+    /// Sets the defaults of the enabled gates. The writer of an object owns them only if this precedes the field manager.
+    pub fn set_defaults(self, resource: &Resource, new: &mut Value, old: Option<&Value>) {
+        let old = old.unwrap_or(&Value::Null);
+        for (_, Field { path, default, .. }) in fields_of(resource).filter(|(gate, _)| self.has(gate)) {
+            let (parent, name) = path.rsplit_once('.').expect("a field of the spec");
+            // An object from before the gate stays as it is, so that a change of its labels is no change of its spec.
+            let is_older = at(old, parent).is_some() && at(old, path).is_none();
+            if !is_older && at(new, path).is_none() {
+                change_at(new, parent, |parent| set_default(parent, name, default()));
+            }
+        }
+    }
+
+    fn drop_pod_fields(self, spec: &str, new: &mut Value, old: &Value) {
         let uses = |object: &Value, path| at(object, spec).is_some_and(|spec| has_field(spec, path));
         for gate in GATES {
             for path in gate.pod_fields.iter().copied() {
                 if uses(new, path) && !self.has(gate) && !uses(old, path) {
                     change_at(new, spec, |spec| remove_field(spec, path));
-                }
-            }
-            for (_, path, default) in gate.fields.iter().filter(|field| field.0 == resource.stored_as) {
-                let (parent, name) = path.rsplit_once('.').expect("a field of the spec");
-                // An object from before the gate stays as it is, so that a change of its labels is no change of its spec.
-                let is_older = at(old, parent).is_some() && at(old, path).is_none();
-                if self.has(gate) && !is_older {
-                    change_at(new, parent, |parent| set_default(parent, name, *default));
-                } else if !self.has(gate) && at(old, path).is_none() {
-                    remove(new, path);
                 }
             }
         }
@@ -127,6 +146,11 @@ impl Gates {
         });
         corrected.collect()
     }
+}
+
+fn fields_of(resource: &Resource) -> impl Iterator<Item = (&'static Gate, &'static Field)> {
+    let all = GATES.iter().flat_map(|gate| gate.fields.iter().map(move |field| (gate, field)));
+    all.filter(move |(_, field)| field.stored_as == resource.stored_as)
 }
 
 /// The path of the pod's spec in the objects of a resource.

@@ -5,6 +5,7 @@
 //! `pkg/controller/volume/vacprotection`, `pkg/controller/scheduling/podgroupprotection`.
 
 mod plan;
+pub(crate) mod unused;
 mod used;
 
 use std::collections::BTreeMap;

@@ -156,6 +156,11 @@ impl<'a> Attempt<'a> {
             .iter()
             .take_while(|_| !self.devices.is_empty())
             .map(|(node, state)| self.devices.score(node, &state.allocatable));
+        let shape = &incoming.profile.storage_shape;
+        let storage = fitting
+            .iter()
+            .take_while(|_| !shape.is_empty() && self.claims.has_unbound())
+            .map(|(node, _)| self.claims.score(node, shape));
         let mut sums: Vec<i64> = locals.iter().map(|local| local.weighted).collect();
         for (plugin, scores) in [
             (Plugin::TaintToleration, taints.into_iter().map(|score| MAX - score).collect()),
@@ -163,6 +168,7 @@ impl<'a> Attempt<'a> {
             (Plugin::InterPodAffinity, preferences.neighbors(fitting)),
             (Plugin::PodTopologySpread, preferences.spread(incoming, self.snapshot, fitting)),
             (Plugin::DynamicResources, normalized(devices.collect())),
+            (Plugin::VolumeBinding, storage.collect()),
         ] {
             let weight = incoming.profile.weight(plugin);
             sums.iter_mut().zip(scores).for_each(|(sum, score)| *sum += weight * score);

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 use json_tree::Value;
+use kinds::Gates;
+use kinds::gates::Behavior;
 use serde::de::DeserializeOwned;
 
 use super::extender::{Connect, Extender};
 use super::plugin::{Plugin, Plugins};
-use super::profile::Profile;
+use super::profile::{LEAST_USED, Profile};
 use super::queue::Backoff;
 
 /// Settings of upstream's process. Here, the scheduler runs in the leading server.
@@ -89,6 +91,17 @@ impl Config {
         }
         Ok(config)
     }
+
+    /// These settings with the defaults that the feature gates bring.
+    pub fn with_gates(mut self, gates: Gates) -> Config {
+        let is_due = |profile: &&mut Arc<Profile>| {
+            gates.enables(Behavior::ScoreStorage) && profile.storage_shape.is_empty()
+        };
+        for profile in self.profiles.iter_mut().filter(is_due) {
+            Arc::make_mut(profile).storage_shape = LEAST_USED.to_vec();
+        }
+        self
+    }
 }
 
 /// Fails with all keys that are unknown or not supported.
@@ -131,7 +144,7 @@ fn shape_of_arguments(plugin: Plugin) -> Option<&'static str> {
             "defaultingType defaultConstraints{maxSkew topologyKey whenUnsatisfiable minDomains nodeAffinityPolicy nodeTaintsPolicy}"
         }
         Plugin::DefaultPreemption => "minCandidateNodesPercentage minCandidateNodesAbsolute",
-        Plugin::VolumeBinding => "bindTimeoutSeconds",
+        Plugin::VolumeBinding => "bindTimeoutSeconds shape{utilization score}",
         Plugin::DynamicResources => "bindingTimeout",
         _ => return None,
     })
@@ -218,6 +231,7 @@ fn arguments(profile: &mut Profile, plugin: Plugin, args: &Field<'_>) -> Result<
         Plugin::VolumeBinding => {
             let seconds = args.get("bindTimeoutSeconds").number(0..=86_400, 600)?;
             profile.volumes_max = Duration::from_secs(seconds.unsigned_abs());
+            profile.storage_shape = points(&args.get("shape"))?;
         }
         Plugin::DynamicResources => {
             profile.devices_max = args.get("bindingTimeout").duration(profile.devices_max)?;
@@ -255,13 +269,7 @@ fn strategy(profile: &mut Profile, field: &Field<'_>) -> Result<(), String> {
         "MostAllocated" => profile.shape = vec![(0, 0), (100, 100)],
         "RequestedToCapacityRatio" => {
             let shape = field.get("requestedToCapacityRatio").get("shape");
-            (profile.shape, profile.is_ratio) = (Vec::new(), true);
-            for point in shape.items()? {
-                point.expect_object()?;
-                let least = profile.shape.last().map_or(0, |(before, _)| before + 1);
-                let used = point.get("utilization").number(least..=100, 0)?;
-                profile.shape.push((used, 10 * point.get("score").number(0..=10, 0)?));
-            }
+            (profile.shape, profile.is_ratio) = (points(&shape)?, true);
             if profile.shape.is_empty() {
                 return Err(shape.wrong("at least one point is required"));
             }
@@ -273,6 +281,17 @@ fn strategy(profile: &mut Profile, field: &Field<'_>) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+fn points(shape: &Field<'_>) -> Result<Vec<(i64, i64)>, String> {
+    let mut points: Vec<(i64, i64)> = Vec::new();
+    for point in shape.items()? {
+        point.expect_object()?;
+        let least = points.last().map_or(0, |(before, _)| before + 1);
+        let used = point.get("utilization").number(least..=100, 0)?;
+        points.push((used, 10 * point.get("score").number(0..=10, 0)?));
+    }
+    Ok(points)
 }
 
 fn resources(field: &Field<'_>, into: &mut Vec<(String, i64)>) -> Result<(), String> {

@@ -15,6 +15,8 @@ pub(crate) const DEFAULT_NAME: &str = "default-scheduler";
 pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Number of suitable nodes that are compared at least.
 const SAMPLE_MIN: usize = 100;
+/// The shape that prefers the node with the largest free share.
+pub(super) const LEAST_USED: [(i64, i64); 2] = [(0, 100), (100, 0)];
 
 #[derive(Debug, Clone)]
 pub(crate) struct Profile {
@@ -35,6 +37,8 @@ pub(crate) struct Profile {
     pub(crate) scored: Vec<(String, i64)>,
     /// The resources that should be used evenly.
     pub(crate) balanced: Vec<(String, i64)>,
+    /// Like `shape`, for the storage that a pod's unbound claims would take. Without points, storage does not count.
+    pub(crate) storage_shape: Vec<(i64, i64)>,
     /// Applies to each pod in addition to its own.
     pub(crate) added_affinity: NodeAffinity,
     /// How much a pod prefers the place of pods that require it nearby.
@@ -74,12 +78,14 @@ impl Default for Profile {
                 (Plugin::NodeResourcesFit, 1),
                 (Plugin::NodeResourcesBalancedAllocation, 1),
                 (Plugin::ImageLocality, 1),
+                (Plugin::VolumeBinding, 1),
             ]),
             ignored: Vec::new(),
-            shape: vec![(0, 100), (100, 0)],
+            shape: LEAST_USED.to_vec(),
             is_ratio: false,
             scored: usual(),
             balanced: usual(),
+            storage_shape: Vec::new(),
             added_affinity: NodeAffinity::default(),
             hard_affinity_weight: 1,
             ignores_preferences_of_others: false,

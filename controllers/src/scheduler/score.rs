@@ -125,7 +125,7 @@ fn allocated(incoming: &IncomingPod, state: &NodeState, usage: &impl Fn(&str) ->
 }
 
 /// Like [`shaped`], at a whole percentage and rounded towards the value of the point before it.
-fn stepped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
+pub(super) fn stepped(points: &[(i64, i64)], part: i64, whole: i64) -> i64 {
     let at = i64::try_from(i128::from(part.clamp(0, whole)) * 100 / i128::from(whole)).unwrap_or(100);
     let next = points.partition_point(|(percent, _)| *percent < at);
     let ((left, low), (right, high)) = (points[next.saturating_sub(1)], points[next.min(points.len() - 1)]);

@@ -5,6 +5,7 @@
 //! Upstream: `pkg/scheduler/framework/plugins/volumebinding`, `pkg/scheduler/framework/plugins/volumerestrictions`,
 //! `pkg/scheduler/framework/plugins/volumezone`, `pkg/scheduler/framework/plugins/nodevolumelimits`.
 
+mod score;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -21,7 +22,7 @@ use runtime::{Key, LabelSelector, View as _};
 use values::quantity;
 
 use super::node_state::NodeState;
-use super::plugin::{Plugin, Plugins, Rejection};
+use super::plugin::{Plugin, Plugins, Reasons, Rejection};
 use super::space::{self, Taken};
 use super::view::{Attachment, Node, Pod, Volume};
 use crate::ephemeral;
@@ -51,7 +52,7 @@ pub(crate) struct Storage {
     pub(crate) drivers: BTreeMap<Key, Arc<Object>>,
     /// The free space that drivers report.
     pub(crate) capacities: BTreeMap<Key, Arc<Object>>,
-    /// For each node, the number of volumes that its drivers allow.
+    /// For each node, its drivers with the number of volumes that they allow.
     limits: HashMap<String, Vec<(String, usize)>>,
     /// For each node, the name of the volume by the name of its VolumeAttachment.
     attached: HashMap<String, BTreeMap<String, String>>,
@@ -71,10 +72,9 @@ impl Storage {
         self.limits.remove(&node);
         let drivers = object.into_iter().flat_map(|object| list_at(&object.tree, "spec.drivers"));
         for driver in drivers {
-            if let Some(limit) = at(driver, "allocatable.count").and_then(Value::as_u64) {
-                let limit = (str_at(driver, "name").to_owned(), usize::try_from(limit).unwrap_or(usize::MAX));
-                self.limits.entry(node.clone()).or_default().push(limit);
-            }
+            let count = at(driver, "allocatable.count").and_then(Value::as_u64);
+            let limit = count.and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
+            self.limits.entry(node.clone()).or_default().push((str_at(driver, "name").to_owned(), limit));
         }
     }
 
@@ -100,8 +100,8 @@ impl Storage {
         }
     }
 
-    /// The nodes on which the driver has room for a claim. `None` if the driver does not report that.
-    fn room(&self, claim: &Object) -> Option<Vec<LabelSelector>> {
+    /// The nodes on which the driver has room for a claim, with their free bytes. `None` if the driver does not report that.
+    fn room(&self, claim: &Object) -> Option<Vec<(LabelSelector, i64)>> {
         let class = self.class(claim)?;
         let driver = self.drivers.get(&Key::new("", str_at(&class.tree, "provisioner")))?;
         let size = bytes(&claim.tree, "spec.resources.requests.storage");
@@ -110,8 +110,9 @@ impl Storage {
                 if capacity["maximumVolumeSize"].is_null() { "capacity" } else { "maximumVolumeSize" };
             capacity["storageClassName"] == class.metadata.name && bytes(capacity, field) >= size
         });
-        let nodes =
-            enough.filter_map(|capacity| json_tree::from_value(capacity["nodeTopology"].clone()).ok());
+        let nodes = enough.filter_map(|capacity| {
+            Some((json_tree::from_value(capacity["nodeTopology"].clone()).ok()?, bytes(capacity, "capacity")))
+        });
         (driver.tree["spec"]["storageCapacity"] == true).then(|| nodes.collect())
     }
 
@@ -241,7 +242,7 @@ struct UnboundClaim<'a> {
     /// The matching free volumes, best first.
     candidates: Vec<Candidate<'a>>,
     /// See [`Storage::room`].
-    room: Option<Vec<LabelSelector>>,
+    room: Option<Vec<(LabelSelector, i64)>>,
     /// See [`Storage::needed`].
     needed: u64,
 }
@@ -270,6 +271,8 @@ pub(crate) struct Claims<'a> {
     disks: Vec<&'a Volume>,
     /// See [`Storage::handle`].
     handles: Vec<(&'a str, &'a str)>,
+    /// The drivers of the handles that have `preventPodSchedulingIfMissing`.
+    required_drivers: BTreeSet<&'a str>,
     /// Empty if the pod needs no new volume of the built-in provisioner.
     taken: Taken<'a>,
     /// A bound volume that an operation has locked, with the id of that.
@@ -287,6 +290,7 @@ impl<'a> Claims<'a> {
             exclusive: Vec::new(),
             disks: pod.spec.volumes.iter().filter(|volume| volume.is_disk()).collect(),
             handles: Vec::new(),
+            required_drivers: BTreeSet::new(),
             taken: Taken::default(),
             locked: None,
         };
@@ -318,6 +322,11 @@ impl<'a> Claims<'a> {
             all.handles.extend(storage.handle(claim));
             all.add(claim)?;
         }
+        let is_required = |name: &&str| {
+            let driver = storage.drivers.get(&Key::new("", *name));
+            driver.is_some_and(|driver| driver.tree["spec"]["preventPodSchedulingIfMissing"] == true)
+        };
+        all.required_drivers = all.handles.iter().map(|(driver, _)| *driver).filter(is_required).collect();
         all.unbound.sort_by_key(|unbound| bytes(&unbound.claim.tree, "spec.resources.requests.storage"));
         if all.unbound.iter().any(|unbound| unbound.needed > 0) {
             all.taken = storage.taken(&all.unbound);
@@ -332,7 +341,7 @@ impl<'a> Claims<'a> {
         let created = self.unbound.iter().zip(choices).filter(|(_, choice)| choice.volume.is_none());
         let created = created.map(|(unbound, _)| unbound);
         let mut rooms = created.clone().filter_map(|unbound| unbound.room.as_ref());
-        if rooms.any(|room| !room.iter().any(|nodes| nodes.matches(&node.metadata.labels))) {
+        if rooms.any(|room| !room.iter().any(|(nodes, _)| nodes.matches(&node.metadata.labels))) {
             return true;
         }
         let new = created.map(|unbound| unbound.needed).fold(0, u64::saturating_add);
@@ -403,6 +412,11 @@ impl<'a> Claims<'a> {
         {
             let reason = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
             return Some(Rejection::new(Plugin::VolumeRestrictions, reason, false));
+        }
+        if let Some(driver) = self.missing_driver(node).filter(|_| filters.has(Plugin::NodeVolumeLimits)) {
+            let reasons =
+                Reasons::Written([format!("{driver} CSI driver is not installed on the node")].into());
+            return Some(Rejection { plugin: Plugin::NodeVolumeLimits, reasons, unresolvable: false });
         }
         if filters.has(Plugin::NodeVolumeLimits) && self.is_too_many(node, state) {
             return Some(Rejection::new(Plugin::NodeVolumeLimits, "node(s) exceed max volume count", false));
@@ -477,6 +491,12 @@ impl<'a> Claims<'a> {
         };
         let everywhere = self.storage.users.get(claim).copied().unwrap_or(0);
         everywhere != 0 && everywhere + on(state) > on(original)
+    }
+
+    /// A driver that has not registered on the node, and wants its pods to wait for that.
+    fn missing_driver(&self, node: &Node) -> Option<&str> {
+        let installed = || self.storage.limits.get(&node.metadata.name).into_iter().flatten();
+        self.required_drivers.iter().copied().find(|driver| !installed().any(|(name, _)| name == driver))
     }
 
     /// Whether the node would have more volumes of a driver than the driver allows. The volume of a deleted pod counts

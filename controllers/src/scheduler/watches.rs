@@ -64,7 +64,13 @@ pub(super) fn start(
     all.storage(&resources::CLAIMS, ClusterEvent::Claim, |storage| &mut storage.claims);
     all.storage(&resources::VOLUMES, ClusterEvent::Volume, |storage| &mut storage.volumes);
     all.storage(&resources::STORAGE_CLASSES, ClusterEvent::Volume, |storage| &mut storage.classes);
-    all.storage(&resources::CSI_DRIVERS, ClusterEvent::Volume, |storage| &mut storage.drivers);
+    all.put::<storage::Object>(&resources::CSI_DRIVERS, |state, key, driver| {
+        state.snapshot.storage.drivers.remove(&key);
+        state.snapshot.storage.drivers.extend(driver.map(|driver| (key, driver)));
+        // A driver says whether its capacity counts, and whether pods wait for its registration.
+        state.pending.on_event(ClusterEvent::Volume, runtime::clock::now());
+        state.pending.on_event(ClusterEvent::Drivers, runtime::clock::now());
+    });
     all.storage(&resources::CSI_CAPACITIES, ClusterEvent::Volume, |storage| &mut storage.capacities);
     all.put::<storage::Object>(&resources::CSI_NODES, |state, key, object| {
         state.snapshot.storage.set_limits(key.name, object.as_deref());

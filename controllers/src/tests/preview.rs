@@ -73,3 +73,35 @@ async fn an_autoscaler_wakes_only_the_workload_that_it_has_scaled_to_zero() {
     api.merge("deployments", "d", json!({ "spec": { "replicas": 0 } }));
     assert_eq!(with_queued("12").await, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_says_since_when_no_pod_uses_it() {
+    let api = Api::new();
+    let resizing = json!({ "type": "Resizing", "status": "True" });
+    let claim = json!({ "metadata": { "namespace": "a" }, "status": { "conditions": [resizing] } });
+    api.merge("persistentvolumeclaims", "c", claim);
+    let conditions = async || {
+        pass(5).await;
+        api.get("persistentvolumeclaims", "c")["status"]["conditions"].clone()
+    };
+    let without_gate = lead(&api, &[Controller::StorageProtection]);
+    assert_eq!(conditions().await, json!([resizing]));
+    drop(without_gate);
+
+    let _leading =
+        Spy::lead(&api, Options { gates: kinds::Gates::ALL, ..only(&[Controller::StorageProtection]) });
+    let first = conditions().await;
+    assert_eq!((&first[0], &first[1]["reason"]), (&resizing, &json!("NoPodsUsingPVC")));
+    let spec = json!({ "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "c" } }] });
+    for name in ["p", "q"] {
+        api.merge("pods", name, json!({ "metadata": { "namespace": "a" }, "spec": spec }));
+    }
+    let used = conditions().await;
+    assert_eq!(used[1]["status"], "False");
+    api.merge("pods", "p", json!({ "status": { "phase": "Succeeded" } }));
+    assert_eq!(conditions().await, used, "the time stays while another pod uses the claim");
+    api.merge("pods", "q", json!({ "status": { "phase": "Failed" } }));
+    let last = conditions().await;
+    assert_eq!(last[1]["status"], "True");
+    assert!(last[1]["lastTransitionTime"].as_str() > used[1]["lastTransitionTime"].as_str());
+}

@@ -1,5 +1,7 @@
 //! What each feature gate brings.
 
+use json_tree::Value;
+
 /// A feature gate of upstream that a cluster can enable.
 #[derive(Debug)]
 pub struct Gate {
@@ -14,14 +16,34 @@ pub struct Gate {
     pub needs: Option<&'static str>,
     /// Fields of the spec of pods and of their templates. `*` is each item of a list.
     pub(super) pod_fields: &'static [&'static str],
-    /// Other fields, with the name of their resource in the store and their default.
-    pub(super) fields: &'static [(&'static str, &'static str, i64)],
+    /// Other fields of a spec.
+    pub(super) fields: &'static [Field],
     /// Fields that may be 0, with the name of their resource in the store. The strategy requires at least 1.
     pub(super) zeros: &'static [(&'static str, &'static str)],
+    /// What it changes in the controllers or the scheduler, beyond acting on its resources and fields.
+    pub(super) behavior: Option<Behavior>,
     /// Whether the next release of Kubernetes enables it by default.
     pub(super) is_in_preview: bool,
     /// Whether servers from before the preview know it.
     pub(super) is_older: bool,
+}
+
+/// A field that is dropped without its gate, and gets a default with it.
+#[derive(Debug)]
+pub(super) struct Field {
+    /// The name of its resource in the store.
+    pub(super) stored_as: &'static str,
+    pub(super) path: &'static str,
+    pub(super) default: fn() -> Value,
+}
+
+/// An effect of a gate that no object shows, so a component has to ask for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Behavior {
+    /// Each PersistentVolumeClaim has the condition `Unused`.
+    ReportUnusedClaims,
+    /// The scheduler prefers the nodes with the most storage for a pod's new volumes.
+    ScoreStorage,
 }
 
 const NEW: Gate = Gate {
@@ -32,6 +54,7 @@ const NEW: Gate = Gate {
     pod_fields: &[],
     fields: &[],
     zeros: &[],
+    behavior: None,
     is_in_preview: true,
     is_older: false,
 };
@@ -78,8 +101,17 @@ pub const GATES: &[Gate] = &[
     },
     Gate {
         name: "MaxUnavailableStatefulSet",
-        fields: &[("statefulsets.apps", "spec.updateStrategy.rollingUpdate.maxUnavailable", 1)],
+        fields: &[Field {
+            stored_as: "statefulsets.apps",
+            path: "spec.updateStrategy.rollingUpdate.maxUnavailable",
+            default: || Value::from(1_i64),
+        }],
         ..OLDER
+    },
+    Gate {
+        name: "PersistentVolumeClaimUnusedSinceTime",
+        behavior: Some(Behavior::ReportUnusedClaims),
+        ..NEW
     },
     Gate {
         name: "PodCertificateRequest",
@@ -88,10 +120,20 @@ pub const GATES: &[Gate] = &[
         pod_fields: &["volumes.*.projected.sources.*.podCertificate"],
         ..NEW
     },
+    Gate { name: "StorageCapacityScoring", behavior: Some(Behavior::ScoreStorage), ..NEW },
     Gate {
         name: "StorageVersionMigrator",
         resources: &[("storagemigration.k8s.io", "v1beta1", "storageversionmigrations")],
         roles: include_str!("migrations.txt"),
         ..OLDER
+    },
+    Gate {
+        name: "VolumeLimitScaling",
+        fields: &[Field {
+            stored_as: "csidrivers.storage.k8s.io",
+            path: "spec.preventPodSchedulingIfMissing",
+            default: || Value::from(false),
+        }],
+        ..NEW
     },
 ];

@@ -11,7 +11,7 @@ use crate::core::serviceaccount::token_validity_error;
 use crate::field::{self, BadValue, Error, Errors, Path};
 use crate::meta::{self, IMMUTABLE};
 use crate::names::subdomain_rule;
-use crate::tree::{at, bool_at, int_at, list_at, remove, same_at, set, set_default, str_at, strings_at};
+use crate::tree::{at, bool_at, int_at, list_at, same_at, set, set_default, str_at, strings_at};
 use crate::{Resource, Strategy, Subresource};
 
 /// Minimum time between two updates of a node's allocatable volumes.
@@ -48,14 +48,7 @@ impl Strategy for CsiDrivers {
         }
     }
 
-    fn prepare_create(&self, obj: &mut Value) {
-        remove(obj, "spec.preventPodSchedulingIfMissing");
-    }
-
     fn prepare_update(&self, _sub: Subresource, new: &mut Value, old: &Value) {
-        if at(old, "spec.preventPodSchedulingIfMissing").is_none() {
-            remove(new, "spec.preventPodSchedulingIfMissing");
-        }
         meta::count_generation(new, old, &["spec"]);
     }
 

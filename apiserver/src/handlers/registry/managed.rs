@@ -88,6 +88,9 @@ fn record(
     wanted: &mut Tree,
     old: Option<&Tree>,
 ) {
+    if sub == Subresource::None {
+        context.catalog.gates.set_defaults(&kind.resource, wanted, old);
+    }
     let others: Vec<(&Kind, Tree, Tree)> = old.map_or_else(Vec::new, |old| {
         context
             .catalog

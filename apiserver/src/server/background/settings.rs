@@ -1,12 +1,26 @@
 //! Follows the settings of the cluster.
 
 use crate::resources::settings;
+use crate::server::ApiServer;
 use crate::server::background::objects::ensure;
 use crate::state::State;
 use kinds::Gates;
 use mvcc::Interest;
 use raft_store::WatchEnd;
 use std::sync::Arc;
+
+impl ApiServer {
+    /// The feature gates that the settings of the cluster enable.
+    pub fn gates(&self) -> Gates {
+        self.inner.catalog().gates
+    }
+
+    /// Returns when the gates are no longer these.
+    pub async fn gates_changed(&self, gates: Gates) {
+        // `prepare` sends once the roles of the new gates exist. The sender lives as long as `self`.
+        drop(self.inner.defined.subscribe().wait_for(|_| self.gates() != gates).await);
+    }
+}
 
 /// Runs until the server stops.
 pub(crate) async fn run(server: Arc<State>) {

@@ -328,3 +328,56 @@ fn the_search_for_hundreds_of_volumes_has_a_limit() {
         assert_eq!(snapshot.node(&result).is_none(), is_refused, "{count}: {result}");
     }
 }
+
+#[test]
+fn a_driver_can_keep_its_pods_from_nodes_on_which_it_has_not_registered() {
+    let mut snapshot = cluster(json!({}));
+    add_claim(&mut snapshot, "c", json!({}));
+    let pod = using("w", &["c"]);
+    for (is_required, expected) in [(false, "a1"), (true, "2 d CSI driver is not installed on the node")] {
+        let driver = json!({ "spec": { "preventPodSchedulingIfMissing": is_required } });
+        snapshot.storage.drivers.insert(Key::new("", "d"), object(driver, json!({})));
+        expect(&snapshot, &pod, expected);
+    }
+    for (node, driver) in [("a1", "other"), ("b1", "d")] {
+        let drivers = object(json!({ "spec": { "drivers": [{ "name": driver }] } }), json!({}));
+        snapshot.storage.set_limits(node.to_owned(), Some(&drivers));
+    }
+    assert_eq!(result(&pod, &snapshot), "b1");
+}
+
+/// The node of a pod with the claim `c`, without the gate StorageCapacityScoring and with it.
+fn without_and_with_scores(snapshot: &Snapshot) -> [String; 2] {
+    let pod = using("w", &["c"]);
+    [kinds::Gates::default(), kinds::Gates::ALL].map(|gates| {
+        let profile = &crate::scheduler::Config::default().with_gates(gates).profiles[0];
+        match schedule(&pod, Memo::default().class(&pod, profile, snapshot), snapshot, None, 0) {
+            Decision::Node(assignment) => assignment.node,
+            other => panic!("{other:?}"),
+        }
+    })
+}
+
+#[test]
+fn the_node_with_the_most_free_storage_is_preferred_with_the_gate() {
+    let mut snapshot = cluster(json!({}));
+    add_claim(&mut snapshot, "c", json!({}));
+    let driver = object(json!({ "spec": { "storageCapacity": true } }), json!({}));
+    snapshot.storage.drivers.insert(Key::new("", "d"), driver);
+    for (zone, free) in [("a", "2Gi"), ("b", "9Gi")] {
+        let capacity = json!({ "storageClassName": "s", "capacity": free, "nodeTopology": { "matchLabels": { "zone": zone } } });
+        snapshot.storage.capacities.insert(Key::new("", zone), object(capacity, json!({})));
+    }
+    assert_eq!(without_and_with_scores(&snapshot), ["a1", "b1"]);
+
+    // An existing volume counts by its size, instead of the pool of its node.
+    let mut exact = on_b1();
+    exact["spec"]["capacity"] = json!({ "storage": "1Gi" });
+    add_volume(&mut snapshot, "exact", exact);
+    assert_eq!(without_and_with_scores(&snapshot), ["a1", "a1"]);
+
+    let mut snapshot = built_in();
+    add_claim(&mut snapshot, "c", json!({}));
+    snapshot.put_node(with_space("b1", 30, json!({})));
+    assert_eq!(without_and_with_scores(&snapshot), ["a1", "b1"]);
+}

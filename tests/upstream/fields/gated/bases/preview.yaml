@@ -74,3 +74,8 @@ template:
         - clusterTrustBundle: {signerName: example.com/signer, labelSelector: {matchLabels: {a: b}}, path: all.pem}
         - podCertificate: {signerName: example.com/signer, keyType: ED25519, maxExpirationSeconds: 7200, keyPath: key.pem,
             certificateChainPath: chain.pem, credentialBundlePath: both.pem, userAnnotations: {example.com/a: b}}
+---
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata: {name: waits.example.com}
+spec: {preventPodSchedulingIfMissing: true}
