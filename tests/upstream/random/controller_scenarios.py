@@ -18,6 +18,15 @@ def generate(seed: int) -> list[Step]:
     return Generator(Random(f'controllers {seed}')).scenario()
 
 
+def generate_gated(seed: int) -> list[Step]:
+    """A scenario whose StatefulSets may replace several pods at a time."""
+    generator = Generator(Random(f'gated controllers {seed}'))
+    for made in generator.workloads.values():
+        if made['kind'] == 'StatefulSet':
+            made['spec']['updateStrategy'] = objects.rolling(maxUnavailable=generator.random.choice([1, 2, 3, '50%']))
+    return generator.scenario()
+
+
 class Generator:
     def __init__(self, random: Random) -> None:
         self.random = random

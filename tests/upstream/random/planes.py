@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import json
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 
@@ -10,6 +11,8 @@ import controller_scenarios
 import lockstep
 import request_scenarios
 import upstream
+import wait
+from apiclient import Server
 from controller_side import ControllerPlane
 from lockstep import Accepted, Outcome, Recording, Side, Step
 from request_side import RequestSide
@@ -20,7 +23,19 @@ Plane = Callable[[str], Side]
 GENERATORS: dict[str, Callable[[int], list[Step]]] = {
     'requests': request_scenarios.generate,
     'controllers': controller_scenarios.generate,
+    'gated-requests': request_scenarios.generate,
+    'gated-controllers': controller_scenarios.generate_gated,
 }
+# Both sides have these gates in the families whose names begin with `gated`. They are those of the preview.
+GATES = ','.join(
+    f'{name}=true'
+    for name in (
+        *('ClusterTrustBundle', 'ClusterTrustBundleProjection', 'DRADeviceTaintRules', 'HPAScaleToZero'),
+        *('MaxUnavailableStatefulSet', 'PersistentVolumeClaimUnusedSinceTime', 'PodCertificateRequest'),
+        *('StorageCapacityScoring', 'StorageVersionMigrator', 'VolumeLimitScaling'),
+    )
+)
+GATED_VERSIONS = ('certificates.k8s.io/v1beta1', 'resource.k8s.io/v1beta2', 'storagemigration.k8s.io/v1beta1')
 # Longer than the pauses before upstream's controllers try again after a few conflicts.
 PATIENCE_SECONDS = 12
 NUMBERS = itertools.count()
@@ -28,20 +43,38 @@ NUMBERS = itertools.count()
 
 @contextlib.contextmanager
 def start_kontiki(family: str) -> Generator[Plane]:
-    with cluster.dev(*['--no-controllers'] * (family == 'requests')) as kubeconfig, plane(family, kubeconfig) as opened:
-        yield opened
+    with cluster.dev(*['--no-controllers'] * family.endswith('requests')) as kubeconfig:
+        if family.startswith('gated'):
+            enable_gates(kubeconfig)
+        with plane(family, kubeconfig) as opened:
+            yield opened
+
+
+def enable_gates(kubeconfig: str) -> None:
+    settings = json.dumps({'metadata': {'name': 'kontiki-settings'}, 'data': {'feature-gates': GATES}}).encode()
+
+    def send(method: str, path: str, body: bytes | None = None) -> int:
+        with contextlib.closing(Server(kubeconfig)) as server:
+            return server.send(method, path, {'Content-Type': 'application/json'}, body).status
+
+    send('POST', '/api/v1/namespaces/kube-system/configmaps', settings)
+    service = '/apis/apiregistration.k8s.io/v1/apiservices/v1beta1.certificates.k8s.io'
+    wait.until(lambda: send('GET', service) == 200, 60, lambda: 'kontiki dev has not enabled the feature gates')
 
 
 @contextlib.contextmanager
 def start_upstream(family: str) -> Generator[Plane]:
-    parts = upstream.API_ONLY if family == 'requests' else upstream.WITH_SCHEDULER
+    parts = upstream.API_ONLY if family.endswith('requests') else upstream.WITH_SCHEDULER
+    if family.startswith('gated'):
+        parts = {name: [*flags, f'--feature-gates={GATES}'] for name, flags in parts.items()}
+        parts['kube-apiserver'] += [f'--runtime-config={version}=true' for version in GATED_VERSIONS]
     with upstream.control_plane(parts) as kubeconfig, plane(family, kubeconfig) as opened:
         yield opened
 
 
 @contextlib.contextmanager
 def plane(family: str, kubeconfig: str) -> Generator[Plane]:
-    if family == 'requests':
+    if family.endswith('requests'):
         yield lambda name: RequestSide(kubeconfig, name)
     else:
         with contextlib.closing(ControllerPlane(kubeconfig)) as controllers:
