@@ -198,6 +198,7 @@ STAGES = (
             Part('conformance', "upstream's conformance tests, twice on five hosts"),
             Part('e2e-nodes-apps', "upstream's other tests of nodes, sig-apps and sig-scheduling"),
             Part('e2e-network', "upstream's tests of sig-network, with two address families and with IPv6"),
+            Part('e2e-preview', "upstream's tests of the features of the preview, with the containerd 2 in CONTAINERD"),
             Part('e2e-other', 'the other e2e tests that are known to pass, with the containerd 2 in CONTAINERD'),
         ),
     ),

@@ -1,6 +1,6 @@
 //! Reads and writes tests.tsv: every conformance test of Kubernetes 1.36, what it needs, and whether it passes.
 //! network.tsv has the same columns for the other tests of sig-network, beyond.tsv for the common ones of nodes, sig-apps and
-//! sig-scheduling, and rest.tsv for all that remain.
+//! sig-scheduling, preview.tsv for those of the gates of the preview, and rest.tsv for all that remain.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 use crate::report::{Outcome, Outcomes};
 
 /// The names of all tables.
-pub const TABLES: [&str; 4] = ["tests", "network", "beyond", "rest"];
+pub const TABLES: [&str; 5] = ["tests", "network", "beyond", "preview", "rest"];
 
 pub struct Row {
     /// The requirements for the cluster: `api` only, existing `nodes`, running `pods`, or pods with `dual` stack.

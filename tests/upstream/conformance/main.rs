@@ -47,6 +47,9 @@ struct Options {
     /// containerd 2 in PATH.
     #[arg(long, conflicts_with_all = ["network", "beyond"])]
     rest: bool,
+    /// Run the tests of preview.tsv instead, on a cluster with the setting `preview`. They need containerd 2 in PATH.
+    #[arg(long, conflicts_with_all = ["network", "beyond", "rest"])]
+    preview: bool,
     /// Number of servers; 3 by default, and 1 with --network.
     #[arg(long)]
     servers: Option<u8>,
@@ -104,6 +107,7 @@ fn main() -> Result<ExitCode> {
         (Some(_), _) => "network",
         (None, true) => "beyond",
         (None, false) if options.rest => "rest",
+        (None, false) if options.preview => "preview",
         (None, false) => "tests",
     };
     let rows = list::read(table)?;
@@ -167,7 +171,11 @@ fn run(
         let node = Node::create(binaries, options.hosts(), options.network.as_deref(), options.rest)?;
         if options.beyond {
             node.add_zones(binaries)?;
-            node.use_directories()?;
+            // The tests of StatefulSets claim about 200 GiB at once, and a volume with a size takes all of it from the disk.
+            node.set("sized-volumes=false")?;
+        }
+        if options.preview {
+            node.set("preview=1.37")?;
         }
         (suite.network, suite.nodes) = (Some(node.network()), node.hosts().len());
         let outcomes =

@@ -82,12 +82,11 @@ impl Node {
         self.hosts().iter().try_for_each(|host| self.kubectl(binaries, &label(host)))
     }
 
-    /// Makes new volumes directories. The tests of StatefulSets claim about 200 GiB at once, and a volume with a size takes all
-    /// of it from the disk.
-    pub fn use_directories(&self) -> Result<()> {
+    /// Changes a setting of the cluster, given as `NAME=VALUE`.
+    pub fn set(&self, setting: &str) -> Result<()> {
         let mut command = Command::new(::tests::cluster::kontiki()?);
-        command.args(["config", "set", "sized-volumes=false", "--kubeconfig"]).arg(&self.local.kubeconfig);
-        anyhow::ensure!(command.status()?.success(), "cannot set sized-volumes");
+        command.args(["config", "set", setting, "--kubeconfig"]).arg(&self.local.kubeconfig);
+        anyhow::ensure!(command.status()?.success(), "cannot set {setting}");
         Ok(())
     }
 
