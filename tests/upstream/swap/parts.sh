@@ -73,7 +73,7 @@ start_runtime() {
     [ "$AGENT" != upstream ] || sed -i '/^restrict_oom/a sandbox_image = "localhost/pause:1"' /etc/containerd/config.toml
     sh "$REPOSITORY/examples/images/build" . >/dev/null
     start containerd containerd
-    for image in busybox pause; do shows '*done*' ctr -n k8s.io images import $image.tar; done
+    for image in busybox pause; do shows '*sha256:*' ctr -n k8s.io images import $image.tar; done
 }
 
 start_upstream_api() {
