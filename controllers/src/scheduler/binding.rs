@@ -5,14 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_objects::directories::annotation;
 use api_objects::provisioning::SELECTED_NODE;
 use api_objects::tree::at;
-use json_tree::Value;
 use runtime::{View as _, failure};
 
 use super::Scheduler;
-use super::storage::{Object, VolumeChoice};
+use super::storage::{Object, VolumeChoice, selected_node};
 use super::view::Pod;
 use crate::resources;
 use crate::volumes::plan;
@@ -27,12 +25,15 @@ impl Scheduler {
         choices: &[VolumeChoice],
         patience: Duration,
     ) -> Result<(), String> {
+        let mut requested = Vec::new();
         for choice in choices {
-            self.request_volume(node, choice).await.map_err(|error| failure::message(&error))?;
+            let position =
+                self.request_volume(node, choice).await.map_err(|error| failure::message(&error))?;
+            requested.push((choice, position));
         }
         let mut changes = self.claims_changed.subscribe();
         let bound = async {
-            while !self.are_bound(pod, node, choices)? {
+            while !self.are_bound(pod, node, &requested)? {
                 // The sender lives as long as `self`.
                 let _ = changes.changed().await;
             }
@@ -42,58 +43,59 @@ impl Scheduler {
         waited.unwrap_or_else(|_| Err("timed out waiting for the condition".to_owned()))
     }
 
-    async fn request_volume(&self, node: &str, choice: &VolumeChoice) -> Result<(), kube::Error> {
+    /// Returns the position of the version of the claim that has the request.
+    async fn request_volume(&self, node: &str, choice: &VolumeChoice) -> Result<u64, kube::Error> {
         let claim = &choice.claim;
         let Some(volume) = &choice.volume else { return self.select_node(node, claim).await };
-        match plan::volume_side(&volume.tree, &claim.tree) {
-            Some(bound) => {
-                let place = ("", volume.metadata.name.as_str(), "");
-                self.client.update(&resources::VOLUMES, place, &bound).await.map(drop)
-            }
-            None => Ok(()),
+        if let Some(bound) = plan::volume_side(&volume.tree, &claim.tree) {
+            self.client.update(&resources::VOLUMES, ("", volume.metadata.name.as_str(), ""), &bound).await?;
         }
+        Ok(claim.metadata.position())
     }
 
     /// Asks the provisioner of a claim for a volume on the node.
-    async fn select_node(&self, node: &str, claim: &Object) -> Result<(), kube::Error> {
-        let place = (claim.metadata.namespace.as_str(), claim.metadata.name.as_str(), "");
-        let write = async |mut wanted: Value| {
-            if annotation(&wanted, SELECTED_NODE) == Some(node) {
-                return Ok(());
-            }
-            plan::annotate(&mut wanted, SELECTED_NODE, node);
-            self.client.update(&resources::CLAIMS, place, &wanted).await.map(drop)
-        };
-        let error = match write(claim.tree.clone()).await {
+    async fn select_node(&self, node: &str, claim: &Object) -> Result<u64, kube::Error> {
+        let error = match self.annotate(node, claim).await {
             Err(error) if failure::is_conflict(&error) => error,
             written => return written,
         };
         // Another pod of a shared claim may have made the same request. And a new pod changes the condition `Unused` of its
         // claim at this very moment, which does not affect the choice.
-        let present: Value = self.client.get(&resources::CLAIMS, place.0, place.1).await?;
+        let present: Object =
+            self.client.get(&resources::CLAIMS, &claim.metadata.namespace, &claim.metadata.name).await?;
         let is_same = ["spec", "metadata.uid", "metadata.annotations", "metadata.deletionTimestamp"]
             .iter()
-            .all(|path| at(&present, path) == at(&claim.tree, path));
-        if is_same || annotation(&present, SELECTED_NODE) == Some(node) {
-            write(present).await
+            .all(|path| at(&present.tree, path) == at(&claim.tree, path));
+        if is_same || selected_node(&present) == Some(node) {
+            self.annotate(node, &present).await
         } else {
             Err(error)
         }
     }
 
+    async fn annotate(&self, node: &str, claim: &Object) -> Result<u64, kube::Error> {
+        if selected_node(claim) == Some(node) {
+            return Ok(claim.metadata.position());
+        }
+        let mut wanted = claim.tree.clone();
+        plan::annotate(&mut wanted, SELECTED_NODE, node);
+        let place = (claim.metadata.namespace.as_str(), claim.metadata.name.as_str(), "");
+        Ok(self.client.update(&resources::CLAIMS, place, &wanted).await?.metadata.position())
+    }
+
     /// An error if a claim cannot be bound any more, or has got a volume that the node cannot use. The pod then needs another
     /// node.
-    fn are_bound(&self, pod: &Pod, name: &str, choices: &[VolumeChoice]) -> Result<bool, String> {
+    fn are_bound(&self, pod: &Pod, name: &str, requested: &[(&VolumeChoice, u64)]) -> Result<bool, String> {
         let state = self.lock();
         state.check_preparing(pod)?;
         let (node, _) = state.snapshot.node(name).ok_or_else(|| format!("node {name:?} was deleted"))?;
         let mut all = true;
-        for choice in choices {
+        for (choice, position) in requested {
             let old = choice.claim.metadata();
             let claim = state.snapshot.storage.claims.get(&old.key()).map(Arc::clone);
             let claim = claim.filter(|claim| claim.metadata.uid == old.uid);
             let claim = claim.ok_or_else(|| format!("persistentvolumeclaim {:?} was deleted", old.name))?;
-            let seen = claim.metadata.position() > old.position();
+            let seen = claim.metadata.position() >= *position;
             if !plan::is_waiting(&claim.tree) {
                 all &= state.snapshot.storage.is_usable(&claim, node)?;
                 continue;
@@ -102,7 +104,7 @@ impl Scheduler {
                 state.snapshot.storage.check_chosen(chosen, &claim)?;
             }
             // A provisioner removes the annotation if it cannot create a volume for the node.
-            if choice.volume.is_none() && seen && annotation(&claim.tree, SELECTED_NODE) != Some(name) {
+            if choice.volume.is_none() && seen && selected_node(&claim) != Some(name) {
                 return Err(format!("provisioning failed for PVC {:?}", old.name));
             }
             all = false;

@@ -39,6 +39,7 @@ mod request;
 mod reserve;
 mod rules;
 mod score;
+mod shape;
 mod snapshot;
 mod space;
 mod spread;

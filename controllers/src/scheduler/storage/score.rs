@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{Claims, UnboundClaim, bytes};
-use crate::scheduler::score::stepped;
+use crate::scheduler::shape::stepped;
 use crate::scheduler::view::Node;
 use crate::volumes::plan;
 
