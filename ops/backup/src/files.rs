@@ -9,6 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use command::machine;
+use raft_store::Seams;
 
 use crate::bucket::{Bucket, Tail};
 pub use crate::bucket::{check_url, is_url};
@@ -64,7 +65,9 @@ pub(crate) fn write(path: &Path, content: Content<'_>) -> io::Result<u64> {
         return bucket.write(&name, content);
     }
     let path = &*machine::path(path)?;
-    let (unfinished, dir) = (path.with_extension("unfinished"), path.parent().unwrap_or(path));
+    // A command and the schedule can write one description at the same time.
+    let unfinished = path.with_extension(format!("{:016x}.unfinished", Seams::system().random.next()));
+    let dir = path.parent().unwrap_or(path);
     let written = || {
         machine::create_directory(dir)?;
         let mut file =
@@ -126,5 +129,20 @@ impl Archive {
                 file.write_all(bytes).and_then(|()| file.sync_data())
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With one name for the temporary file, the second writer failed and removed the file of the first.
+    #[test]
+    fn two_writers_of_one_file_both_succeed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("backup.json");
+        write(&path, &|file| put(&path, b"second").and_then(|()| file.write_all(b"first"))).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"first");
+        assert_eq!(list(dir.path()).unwrap(), [path]);
     }
 }
