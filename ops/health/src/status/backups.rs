@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use command::failure::{Code, Failure};
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::files::is_url;
 use kontiki_backup::request::Report;
@@ -91,7 +92,9 @@ impl Listing {
             && report.directory.as_ref() != Some(directory)
         {
             let (schedule, directory) = (report.schedule.clone(), Some(directory.clone()));
-            report = Report { schedule, directory, ..Report::default() };
+            // A list that has ended in a panic has no directory.
+            let unlisted = report.unlisted.filter(|_| report.directory.is_none());
+            report = Report { schedule, directory, unlisted, ..Report::default() };
         }
         let open = step.backup.filter(|_| step.archives_to == report.directory);
         report.lost.take_if(|lost| open.as_ref().is_none_or(|open| open.name != *lost));
@@ -115,10 +118,9 @@ impl Listing {
     fn start(&self, continued: Option<String>) -> Instant {
         let (listing, began) = (self.clone(), Instant::now());
         std::thread::spawn(move || {
-            let report =
-                runtime::panics::contain("status", "", || Report::of(&listing.backups, &listing.data));
+            let report = contained(|| Report::of(&listing.backups, &listing.data));
             let mut state = listing.lock();
-            (state.last, state.running) = (Some((report.unwrap_or_default(), began, continued)), None);
+            (state.last, state.running) = (Some((report, began, continued)), None);
             listing.state.1.notify_all();
         });
         began
@@ -127,6 +129,14 @@ impl Listing {
     fn lock(&self) -> MutexGuard<'_, Listings> {
         self.state.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// After a panic the backups count as not checked, because an empty report would say that there are none.
+fn contained(list: impl FnOnce() -> Report) -> Report {
+    runtime::panics::contain("status", "", list).unwrap_or_else(|| Report {
+        unlisted: Some(Failure::new(Code::Other, "an internal error has ended the list; the log has it")),
+        ..Report::default()
+    })
 }
 
 impl Listed {
@@ -264,6 +274,20 @@ pub(super) fn recommendation(reports: &[&Report], now: Timestamp) -> Option<Find
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backups_are_not_checked_after_a_panic() {
+        let every = SignedDuration::from_hours(1);
+        let schedule = Some(Schedule { directory: "/b".into(), every, keep: every, verify_every: None });
+        let report = Report { schedule, ..contained(|| panic!("planted")) };
+        let listed = Listed { report, is_late: false, open: None };
+        let found = listed.findings(&Server::named("a".into()), Duration::ZERO, Timestamp::UNIX_EPOCH);
+        assert!(
+            found
+                .iter()
+                .any(|one| one.is(Name::ServerCheckIncomplete) && one.what.contains("internal error"))
+        );
+    }
 
     #[test]
     fn a_schedule_that_makes_no_progress_is_overdue() {
