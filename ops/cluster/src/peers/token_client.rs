@@ -102,7 +102,7 @@ impl TokenClient {
                         error => error.to_string(),
                     }
                 }
-                Err(_) => format!("no answer in {ATTEMPT_MAX:?}"),
+                Err(_) => format!("no answer in {:?}", ATTEMPT_MAX.min(within)),
             };
             if tokio::time::Instant::now() >= deadline {
                 let what = if has_answered { "cannot carry out the request" } else { "does not answer" };
@@ -120,9 +120,10 @@ impl TokenClient {
     pub(super) async fn ask_once(&self, path: &str) -> Result<Bytes, Failure> {
         match self.attempt(&Method::POST, path).await {
             Ok((StatusCode::OK, body)) => Ok(body),
-            Ok((status, _)) => Err(Failure::new(Code::Permission, format!("{} refuses the request: {status}", self.server))
-                .fix("check that the join token is that of this cluster, and that the server is not older than this binary")),
-            Err(error) => Err(Failure::new(Code::Unavailable, format!("{} does not answer", self.server)).why(error).fix("start the server, or name it with --server")),
+            Ok((status, body)) => Err(refusal(&self.server, status, &body)),
+            Err(error) => Err(Failure::new(Code::Unavailable, format!("{} does not answer", self.server))
+                .why(error)
+                .fix("start the server, or name it with --server")),
         }
     }
 
@@ -159,6 +160,17 @@ impl TokenClient {
         let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
         Ok((status, body.map_err(AttemptError::Body)?.to_bytes()))
     }
+}
+
+/// The failure for a response to a request that is not repeated.
+fn refusal(server: &str, status: StatusCode, body: &[u8]) -> Failure {
+    if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+        return Failure::new(Code::Unavailable, format!("{server} cannot carry out the request"))
+            .why(format!("{status}: {}", String::from_utf8_lossy(body).trim()))
+            .fix("see `kontiki status`");
+    }
+    Failure::new(Code::Permission, format!("{server} refuses the request: {status}"))
+        .fix("check that the join token is that of this cluster, and that the server is not older than this binary")
 }
 
 /// `HOST:PORT` of the server at a URL.
@@ -212,6 +224,14 @@ fn has_port(server: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_fault_of_the_server_is_no_missing_permission() {
+        let blames_token = |status| format!("{:?}", refusal("a", status, b"")).contains("join token");
+        assert!(blames_token(StatusCode::UNAUTHORIZED));
+        assert!(!blames_token(StatusCode::SERVICE_UNAVAILABLE));
+        assert!(!blames_token(StatusCode::TOO_MANY_REQUESTS));
+    }
 
     #[test]
     fn an_address_has_a_port_or_gets_one() {
