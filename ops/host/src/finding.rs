@@ -17,7 +17,7 @@ pub enum Outcome {
 }
 
 /// What a check has found.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Finding {
     /// A stable name for programs that read the output.
     pub check: &'static str,

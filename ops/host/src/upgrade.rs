@@ -8,6 +8,7 @@ pub mod release;
 
 use std::collections::BTreeMap;
 
+use api_objects::volume_operations::Summary;
 use apiserver::Support;
 use jiff::Timestamp;
 use kontiki_backup::folder::Backup;
@@ -40,6 +41,8 @@ pub struct Facts {
     pub is_archived: bool,
     /// The free space and the size of the objects on the asked server.
     pub disk: Option<(u64, u64)>,
+    /// The result of [`of_operations`].
+    pub operations: Option<Finding>,
 }
 
 /// The result of `kontiki upgrade plan`.
@@ -51,6 +54,21 @@ pub struct Plan {
     pub findings: Vec<Finding>,
     /// What the user has to do, in order.
     pub steps: Vec<String>,
+}
+
+/// Warns of the unfinished operations on volumes. One outlasts the restart of a server, but not that of its nodes.
+pub fn of_operations(all: impl Iterator<Item = Summary>) -> Option<Finding> {
+    let open = Vec::from_iter(all.filter(|one| !one.is_finished()));
+    let Summary { kind, id, .. } = open.first()?;
+    let more =
+        if open.len() > 1 { format!(" with {} other operations", open.len() - 1) } else { String::new() };
+    Some(Finding::warn(
+        "volumes",
+        format!(
+            "the {kind} {id} is under way{more}; if one of its nodes restarts, it fails, and its pods keep the old data"
+        ),
+        "run `kontiki volume wait` first, or repeat the operation afterwards",
+    ))
 }
 
 impl Facts {
@@ -72,6 +90,7 @@ impl Facts {
         let mut findings = vec![self.of_servers(), self.of_versions()];
         findings.extend(self.of_apis());
         findings.extend([self.of_backup(now), self.of_disk()]);
+        findings.extend(self.operations.clone());
         Plan { to: env!("CARGO_PKG_VERSION"), findings, steps: self.steps() }
     }
 
@@ -229,6 +248,20 @@ mod tests {
             ["server b", "server c", "server a", "kontiki "]
         );
         assert!(!plan.is_blocked());
+    }
+
+    #[test]
+    fn an_unfinished_move_is_a_warning() {
+        let with = |phase: &str| {
+            let one =
+                Summary { id: "ab".into(), kind: "move".into(), phase: phase.into(), ..Summary::default() };
+            Facts { operations: of_operations([one].into_iter()), ..facts() }.plan(Timestamp::UNIX_EPOCH)
+        };
+        let warns = |plan: &Plan| {
+            plan.findings.iter().any(|one| one.to_string().contains("the move ab is under way"))
+        };
+        assert!(warns(&with("stopping")) && !with("stopping").is_blocked());
+        assert!(!warns(&with("done")));
     }
 
     #[test]

@@ -160,6 +160,9 @@ impl Receiver {
             Some(Ok(Frame::Control(Message::Failed(reason)))) => {
                 Err(Error::Failed { node: self.node.clone(), reason })
             }
+            Some(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(unreachable(&self.node, "the node has closed it, as in a restart or an upgrade"))
+            }
             Some(read) => read.map_err(|error| unreachable(&self.node, error)),
             None => Err(unreachable(&self.node, "the stream has ended")),
         }
@@ -172,7 +175,7 @@ impl From<Error> for Failure {
             Error::Unreachable { node, why } => {
                 Self::new(Code::Unavailable, format!("no connection to node {node}"))
                     .why(why)
-                    .fix("see `kontiki status`")
+                    .fix("repeat the command when `kontiki status` shows no fault of that node")
             }
             Error::Failed { node, reason } => {
                 Self::new(Code::Other, format!("failed on node {node}")).why(reason)

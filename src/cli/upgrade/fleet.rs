@@ -11,6 +11,7 @@ use kontiki_host::upgrade::hosts::{self, Host, Inspection};
 use kontiki_host::upgrade::login::{Hold, Login};
 use netproxy::views::items;
 
+use super::survey;
 use crate::cli::member::Connection;
 
 const POLL_PAUSE: Duration = Duration::from_millis(500);
@@ -70,7 +71,11 @@ impl FleetFlags {
         }
         let all = run(async {
             let servers = self.connection.members()?.with_quorum(Code::Unavailable).await?;
-            let nodes = self.connection.api()?.get("/api/v1/nodes", &[]).await?;
+            let api = self.connection.api()?;
+            let nodes = api.get("/api/v1/nodes", &[]).await?;
+            if let Some(warning) = survey::operations(&api).await {
+                eprintln!("{warning}");
+            }
             Ok(hosts::list(&servers, items(&nodes["items"])))
         })?;
         let mut named = self.skip.iter().chain(self.host.iter().map(|(name, _)| name));

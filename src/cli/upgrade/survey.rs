@@ -1,11 +1,13 @@
 //! `kontiki upgrade plan`: collects the facts with requests that every version of a server answers, and prints the plan.
 
+use api_objects::volume_operations::{LABEL, Summary};
 use apiserver::Support;
 use command::failure::{Code, Failure};
 use json_tree::{Value, json};
 use kontiki_backup::request::{Report, Request};
 use kontiki_cluster::skew::can_follow;
-use kontiki_host::upgrade::Facts;
+use kontiki_host::finding::Finding;
+use kontiki_host::upgrade::{Facts, of_operations};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
 
@@ -32,6 +34,7 @@ pub(super) async fn run(connection: &Connection, api: &Api, output: Output) -> R
     let own = connection.server_dir().ok().and_then(|dir| raft_store::Volume::free_bytes(&dir).ok());
     let free = store["freeBytes"].as_u64().or(own);
     facts.disk = free.map(|free| (free, store["bytes"].as_u64().unwrap_or(0)));
+    facts.operations = operations(api).await;
     versions(api, &mut facts).await?;
     old_apis(api, &mut facts).await?;
     let plan = facts.plan(jiff::Timestamp::now());
@@ -49,6 +52,13 @@ pub(super) async fn run(connection: &Connection, api: &Api, output: Output) -> R
     } else {
         Ok(())
     }
+}
+
+/// The warning of operations on volumes that a restart can end. A list that fails must not prevent a rollback.
+pub(super) async fn operations(api: &Api) -> Option<Finding> {
+    let records =
+        api.get("/api/v1/namespaces/kube-system/configmaps", &[("labelSelector", LABEL)]).await.ok()?;
+    of_operations(items(&records["items"]).iter().filter_map(Summary::of))
 }
 
 async fn versions(api: &Api, facts: &mut Facts) -> Result<(), Failure> {
