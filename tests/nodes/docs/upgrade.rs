@@ -1,6 +1,8 @@
 //! `kontiki upgrade apply` and `rollback` on installed hosts, through a real SSH server on each. `KONTIKI_DOCS_FULL` selects
 //! the long story with three servers, which starts with the program in `OLD` if that is set, and one with a witness.
 
+use std::process::Command;
+
 use anyhow::{Context as _, Result};
 use tests::cluster::cache;
 use tests::hosts::Hosts;
@@ -27,8 +29,38 @@ fn an_older_cluster_keeps_its_containers_writes_history_and_backups() -> Result<
         skipped::report!("OLD is not set");
         return Ok(());
     }
-    let story = ["fill", "start_load", "forward", "backward", "forward", "commit", "switch_on", "recall"];
-    play(&HOSTS, &old(), &story)
+    if is_early()? {
+        let story = "fill install_databases back_up start_load forward intact backward intact forward intact \
+            commit switch_on recall restore_cluster";
+        return play(&HOSTS, &old(), &Vec::from_iter(story.split(' ')));
+    }
+    play_with_volumes("third")
+}
+
+#[test]
+fn two_older_servers_and_a_witness_keep_the_same() -> Result<()> {
+    if old().is_empty() || is_early()? {
+        skipped::report!("OLD {}", if old().is_empty() { "is not set" } else { "has no witnesses" });
+        return Ok(());
+    }
+    play_with_volumes("witness")
+}
+
+/// The story for a version that has pushed images, and that moves and backs up volumes.
+fn play_with_volumes(third_voter: &'static str) -> Result<()> {
+    let story = "start_bucket fill install_databases install_writer back_up start_load \
+        begin_move forward_servers end_move begin_move forward repeat_move intact \
+        back_up_again begin_move backward repeat_move uses_new_backup intact \
+        forward_without_spare move_between_versions forward intact \
+        commit switch_on_preview restore_volume recall restore_on_fresh_host";
+    let hosts = ["first", "worker", "second", third_voter, "spare", "fresh"];
+    play(&hosts, &old(), &Vec::from_iter(story.split(' ')))
+}
+
+/// Whether `OLD` is earlier than 0.3.0.
+fn is_early() -> Result<bool> {
+    let version = String::from_utf8(Command::new(old()).arg("--version").output().context("OLD")?.stdout)?;
+    Ok(version.contains(" 0.1.") || version.contains(" 0.2."))
 }
 
 fn old() -> String {

@@ -14,6 +14,16 @@ declare -A formats=([worker]=deb [second]=rpm)
 first=first
 [ -z "$old" ] || first='@(first|1)'
 declare -A addresses=([first]=10.0.0.11 [worker]=10.0.0.12 [second]=10.0.0.13 [third]=10.0.0.14 [spare]=10.0.0.15)
+addresses+=([witness]=${addresses[third]} [fresh]=10.0.0.16)
+# The hosts of the long stories. Each machine has a folder with its name.
+hosts=(first worker second third spare) servers=(first second third) nodes=(worker second third spare)
+[ ! -d "$shared/witness" ] || hosts=(first worker second witness spare) servers=(first second) nodes=(worker second spare)
+# Versions before 0.3.0 have no pushed images, backups of volumes or witnesses.
+early=
+[[ -z $old || $("$old" --version) != *' 0.'[12].* ]] || early=yes
+# The service of a machine has the environment of its caller, so SSH sets these too.
+credentials=(AWS_ACCESS_KEY_ID=kontiki AWS_SECRET_ACCESS_KEY=not-a-secret AWS_REGION=test AWS_ENDPOINT=http://10.0.0.11:8333 AWS_ALLOW_HTTP=true)
+export "${credentials[@]}"
 
 on() { $ssh "${addresses[$1]}" "${@:2}"; }
 # gives CODE PATTERN VERB…: runs a verb of `kontiki upgrade`.
@@ -90,7 +100,7 @@ END
     chmod +x /usr/local/faults/systemctl
     id sshd >/dev/null 2>&1 || useradd --system sshd
     printf '%s\n' "HostKey $shared/key" "AuthorizedKeysFile $shared/key.pub" 'StrictModes no' 'PasswordAuthentication no' \
-        "ListenAddress $ADDRESS" "SetEnv PATH=/usr/local/faults:$PATH KONTIKI_OFFLINE=1 HOME=$HOME" >/run/sshd_config
+        "ListenAddress $ADDRESS" "SetEnv PATH=/usr/local/faults:$PATH KONTIKI_OFFLINE=1 HOME=$HOME ${credentials[*]}" >/run/sshd_config
     LD_LIBRARY_PATH=$(echo "$KONTIKI_CACHE"/hosts/ssh/usr/lib/*-linux-gnu) \
         "$KONTIKI_CACHE/hosts/ssh/usr/sbin/sshd" -f /run/sshd_config -E /run/sshd.log
 }
@@ -99,7 +109,7 @@ prepare() {
     local join=(--join https://10.0.0.11:6443 --no-check --token-file)
     local image=(--namespace k8s.io images import "$KONTIKI_CACHE/images/busybox.tar") own=/run/kontiki-containerd/containerd.sock
     # Early versions neither prepare their host nor run a containerd of their own.
-    if [ -n "$old" ]; then
+    if [ -n "$early" ]; then
         sysctl -q -w net.ipv4.ip_forward=1
         systemctl start containerd
         eventually ctr "${image[@]}"
@@ -118,11 +128,12 @@ prepare() {
                 'Ciphers aes128-gcm@openssh.com' >"$shared/ssh_config"
             "$shared/old/kontiki" install server --no-agent --no-check
             cp /var/lib/kontiki/server/*-token "$shared"
-            [ -n "$old" ] || kontiki token create --role witness >"$shared/witness-token"
+            [ -n "$early" ] || "$shared/old/kontiki" token create --role witness >"$shared/witness-token"
             ;;
         worker | spare)
             "$installer" install agent "${join[@]}" "$shared/agent-token"
             ;;
+        fresh) ;;
         witness) "$installer" install witness "${join[@]}" "$shared/witness-token" ;;
         *) "$installer" install server "${join[@]}" "$shared/join-token" ;;
     esac
@@ -146,13 +157,12 @@ short() {
     recorded 2.0.0 worker
 }
 
-# The witness has the address of `third`.
 with_witness() {
     gives 0 'server second upgraded*node worker upgraded*4 of 4 hosts' apply "$shared/release"
-    run new first second third worker
+    run new first second witness worker
     [ "$(kontiki member list | grep -c ' reachable')" = 3 ]
     gives 0 'witness witness rolled back*hosts run their previous program' rollback
-    run old first second third worker
+    run old first second witness worker
     [ "$(container)" = "$(cat "$shared/container")" ]
 }
 

@@ -11,16 +11,19 @@ sql() { kubectl exec "db-$1-0" -- psql -Atc "$2"; }
 install_databases() {
     local node socket
     sh examples/images/build "$shared" postgres
+    [ -n "$early" ] || $program image push "$shared/postgres.tar"
     kubectl cordon -l kubernetes.io/hostname
     for node in "${databases[@]}"; do
-        socket=/run/kontiki-containerd/containerd.sock
-        on "$node" test -S $socket || socket=/run/containerd/containerd.sock
-        on "$node" ctr --address $socket --namespace k8s.io images import "$shared/postgres.tar"
+        if [ -n "$early" ]; then
+            socket=/run/kontiki-containerd/containerd.sock
+            on "$node" test -S $socket || socket=/run/containerd/containerd.sock
+            on "$node" ctr --address $socket --namespace k8s.io images import "$shared/postgres.tar"
+        fi
         kubectl uncordon "$node"
         "$KONTIKI_CACHE/clients/helm-4" install "db-$node" examples/database
         kubectl rollout status "statefulset/db-$node" --timeout=200s
         kubectl cordon "$node"
-        sql "$node" 'create table rows (number int primary key)'
+        sql "$node" 'create table rows (number int primary key); insert into rows values (0)'
         : >"$shared/rows-$node"
     done
     kubectl uncordon -l kubernetes.io/hostname
@@ -51,7 +54,8 @@ has_rows() {
 
 features_wait() {
     waits() { shows '*kontiki upgrade commit*exit code [1-9]*' with_exit_code timeout 90 kontiki "$@"; }
-    [ "$(kontiki upgrade status -o json | python3 -c 'import json, sys; print(json.load(sys.stdin)["used"])')" -lt 4 ] || return 0
+    PATIENCE=0 waits config set preview=1.37
+    [ -n "$early" ] || return 0
     PATIENCE=0 waits config set sized-volumes=true
     PATIENCE=0 waits config set volume-backup-interval=never
     PATIENCE=0 waits volume move data-db-worker-0 --to worker
@@ -60,7 +64,7 @@ features_wait() {
         --token "$(kontiki token create --role witness --quiet)"
 }
 
-# The steps of the changelog.
+# The steps of the changelog after an upgrade to 0.3.0.
 switch_on() {
     local volume before
     kontiki config set sized-volumes=true

@@ -1,7 +1,9 @@
 #!/bin/bash
 # The parts of upgrade.sh in which five hosts leave the program in OLD under load, return to it, and leave it for good.
 # shellcheck disable=SC2154
-backups=/var/backups/kontiki
+backups=/var/backups/kontiki manual=/var/backups/old
+[ -n "$early" ] || backups=s3://backups/scheduled manual=s3://backups/manual
+mapfile -t pages < <(printf 'pod/web-%s\n' "${!nodes[@]}")
 
 containers() {
     kubectl get pods -o 'jsonpath={range .items[*]}{.metadata.uid} {..containerID} {..restartCount} {..state}{"\n"}{end}'
@@ -9,9 +11,11 @@ containers() {
 api() {
     curl -sS -m 15 --cacert "$shared/ca.crt" -H "Authorization: Bearer $token" "https://${addresses[$1]}:6443/api/v1/namespaces/load/configmaps" "${@:2}"
 }
+value() { [ "$(kubectl get "${@:2}" -o 'jsonpath={.data.*}')" = "$1" ]; }
 page() { [ "$(curl -fs -m 3 -H 'Host: shop.example' "http://$1/")" = written-once ]; }
 
 . tests/nodes/docs/upgrade_database.sh
+. tests/nodes/docs/upgrade_volumes.sh
 
 # Each node gets a pod that serves a file of its claim. It runs as root, because early versions let only root write there.
 fill() {
@@ -22,7 +26,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: web}
 spec:
-  replicas: 4
+  replicas: ${#nodes[@]}
   podManagementPolicy: Parallel
   selector: {matchLabels: {app: web}}
   template:
@@ -43,15 +47,16 @@ END
     kubectl create service nodeport web --tcp=80:8080 --node-port=30080
     kubectl create ingress web --rule='shop.example/*=web:80'
     kubectl rollout status statefulset/web --timeout=200s
-    for pod in web-{0..3}; do kubectl exec "$pod" -- sh -c 'echo written-once >/data/index.html'; done
-    install_databases
-    containers >"$shared/containers"
+    for pod in "${pages[@]}"; do kubectl exec "$pod" -- sh -c 'echo written-once >/data/index.html'; done
+}
 
+back_up() {
+    containers >"$shared/containers"
     $program backup schedule $backups --every 6h --keep 7d
     $program backup export-keys "$shared/keys.json"
     kubectl create configmap versions --from-literal=value=first -o 'jsonpath={.metadata.resourceVersion}' >"$shared/revision"
     kubectl create configmap deleted --from-literal=value=kept
-    $program backup create /var/backups/old
+    $program backup create $manual
     kubectl patch configmap versions -p '{"data": {"value": "second"}}'
     kubectl delete configmap deleted
     serves
@@ -59,11 +64,11 @@ END
 
 # A write may be repeated on the other servers, as a client behind a load balancer would.
 write() {
-    local servers=(first second third) number=0 attempt code
+    local number=0 attempt code
     until [ -e "$shared/stop" ]; do
         number=$((number + 1))
         for attempt in {0..9}; do
-            code=$(api "${servers[(number + attempt) % 3]}" --json "{\"metadata\": {\"name\": \"w$number\"}}" -o /dev/null -w '%{http_code}') || true
+            code=$(api "${servers[(number + attempt) % ${#servers[@]}]}" --json "{\"metadata\": {\"name\": \"w$number\"}}" -o /dev/null -w '%{http_code}') || true
             [[ $code != 201 && $code != 409 ]] || break
             sleep "0.$attempt"
         done
@@ -75,7 +80,7 @@ write() {
 # A node port must answer always. The ports of the ingress are closed while a node restarts, so a request may take another.
 visit() {
     until [ -e "$shared/stop" ]; do
-        for address in 10.0.0.1{2..5}; do page "$address:30080" || echo "$(date +%T) node port of $address" >>"$shared/failed"; done
+        for node in "${nodes[@]}"; do page "${addresses[$node]}:30080" || echo "$(date +%T) node port of $node" >>"$shared/failed"; done
         page 10.0.0.12 || page 10.0.0.13 || echo "$(date +%T) ingress" >>"$shared/failed"
         echo >>"$shared/visits"
         sleep 0.3
@@ -93,33 +98,32 @@ start_load() {
     insert >/dev/null 2>&1 &
 }
 
-serves() { for address in 10.0.0.1{2..5}; do eventually page "$address"; done; }
+serves() { for node in "${nodes[@]}"; do eventually page "${addresses[$node]}"; done; }
 
 intact() {
     serves
     containers | diff "$shared/containers" -
-    for pod in web-{0..3}; do [ "$(kubectl exec "$pod" -- cat /word/word /data/index.html)" = secretwritten-once ]; done
+    for pod in "${pages[@]}"; do [ "$(kubectl exec "$pod" -- cat /word/word /data/index.html)" = secretwritten-once ]; done
     token=$(<"$shared/token")
     sort "$shared/written" >/run/written
-    for server in first second third; do
-        api $server | grep -oP '"name": ?"\Kw\d+' | sort | comm -13 - /run/written | diff /dev/null -
+    for server in "${servers[@]}"; do
+        api "$server" | grep -oP '"name": ?"\Kw\d+' | sort | comm -13 - /run/written | diff /dev/null -
     done
     diff /dev/null "$shared/failed"
     has_rows
+    [ -n "$early" ] || shows '*changes are archived to s3://*exit code 0' with_exit_code $program status
     $program get configmap/versions --at "rev:$(<"$shared/revision")" -o yaml | grep 'value: first'
-    echo "$(wc -l </run/written) writes, $(wc -l <"$shared/visits") rounds of five requests"
+    echo "$(wc -l </run/written) writes, $(wc -l <"$shared/visits") rounds of requests to all nodes"
 }
 
 forward() {
     gives 0 '5 of 5 hosts' apply "$shared/release"
-    run new "${!addresses[@]}"
-    intact
+    run new "${hosts[@]}"
 }
 
 backward() {
     gives 0 'hosts run their previous program' rollback
-    run old "${!addresses[@]}"
-    intact
+    run old "${hosts[@]}"
 }
 
 commit() {
@@ -137,19 +141,20 @@ commit() {
 
 # The new program uses what the old one has stored.
 recall() {
-    value() { [ "$(kubectl get "${@:2}" -o 'jsonpath={.data.*}')" = "$1" ]; }
     kontiki undelete configmap/deleted
     value kept configmap/deleted
     kontiki restore configmap/versions --at "rev:$(<"$shared/revision")"
     value first configmap/versions
     kontiki backup verify $backups --boot --keys "$shared/keys.json"
     kubectl delete pods -l app=web --timeout=100s
-    eventually kubectl wait --for=condition=Ready pod/web-{0..3}
-    for pod in web-{0..3}; do [ "$(kubectl exec "$pod" -- cat /data/index.html)" = written-once ]; done
+    eventually kubectl wait --for=condition=Ready "${pages[@]}"
+    for pod in "${pages[@]}"; do [ "$(kubectl exec "$pod" -- cat /data/index.html)" = written-once ]; done
+}
 
-    for host in "${!addresses[@]}"; do on "$host" systemctl stop kontiki; done
+restore_cluster() {
+    for host in "${hosts[@]}"; do on "$host" systemctl stop kontiki; done
     mv /var/lib/kontiki/server /var/lib/kontiki/lost
-    kontiki restore --cluster --from /var/backups/old --keys "$shared/keys.json" --at latest
+    kontiki restore --cluster --from $manual --keys "$shared/keys.json" --at latest
     systemctl start kontiki
     eventually value "$(printf secret | base64)" secret/word
     value kept configmap/deleted
