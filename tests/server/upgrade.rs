@@ -39,7 +39,7 @@ async fn two_versions_form_one_cluster() {
 }
 
 /// The highest feature level of this version.
-const LEVEL: u64 = 4;
+const LEVEL: u64 = 5;
 
 fn can_rotate(program: &Path) -> Result<bool> {
     Ok(std::process::Command::new(program).args(["cert", "rotate-ca", "--help"]).output()?.status.success())
