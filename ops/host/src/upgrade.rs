@@ -8,7 +8,6 @@ pub mod release;
 
 use std::collections::BTreeMap;
 
-use api_objects::volume_operations::Summary;
 use apiserver::Support;
 use jiff::Timestamp;
 use kontiki_backup::folder::Backup;
@@ -56,10 +55,9 @@ pub struct Plan {
     pub steps: Vec<String>,
 }
 
-/// Warns of the unfinished operations on volumes. One outlasts the restart of a server, but not that of its nodes.
-pub fn of_operations(all: impl Iterator<Item = Summary>) -> Option<Finding> {
-    let open = Vec::from_iter(all.filter(|one| !one.is_finished()));
-    let Summary { kind, id, .. } = open.first()?;
+/// Warns of the unfinished operations on volumes, given by kind and id. One outlasts the restart of a server, but not that of its nodes.
+pub fn of_operations(open: &[(String, String)]) -> Option<Finding> {
+    let (kind, id) = open.first()?;
     let more =
         if open.len() > 1 { format!(" with {} other operations", open.len() - 1) } else { String::new() };
     Some(Finding::warn(
@@ -252,16 +250,11 @@ mod tests {
 
     #[test]
     fn an_unfinished_move_is_a_warning() {
-        let with = |phase: &str| {
-            let one =
-                Summary { id: "ab".into(), kind: "move".into(), phase: phase.into(), ..Summary::default() };
-            Facts { operations: of_operations([one].into_iter()), ..facts() }.plan(Timestamp::UNIX_EPOCH)
-        };
-        let warns = |plan: &Plan| {
-            plan.findings.iter().any(|one| one.to_string().contains("the move ab is under way"))
-        };
-        assert!(warns(&with("stopping")) && !with("stopping").is_blocked());
-        assert!(!warns(&with("done")));
+        let operations = of_operations(&[("move".into(), "ab".into())]);
+        let plan = Facts { operations, ..facts() }.plan(Timestamp::UNIX_EPOCH);
+        assert!(plan.findings.iter().any(|one| one.message.starts_with("the move ab is under way")));
+        assert!(!plan.is_blocked());
+        assert!(of_operations(&[]).is_none());
     }
 
     #[test]

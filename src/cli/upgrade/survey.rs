@@ -58,7 +58,8 @@ pub(super) async fn run(connection: &Connection, api: &Api, output: Output) -> R
 pub(super) async fn operations(api: &Api) -> Option<Finding> {
     let records =
         api.get("/api/v1/namespaces/kube-system/configmaps", &[("labelSelector", LABEL)]).await.ok()?;
-    of_operations(items(&records["items"]).iter().filter_map(Summary::of))
+    let open = items(&records["items"]).iter().filter_map(Summary::of).filter(|one| !one.is_finished());
+    of_operations(&Vec::from_iter(open.map(|one| (safe(&one.kind), safe(&one.id)))))
 }
 
 async fn versions(api: &Api, facts: &mut Facts) -> Result<(), Failure> {
