@@ -7,12 +7,16 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use command::machine;
 use raft_store::Seams;
 
 use crate::bucket::{Bucket, Tail};
 pub use crate::bucket::{check_url, is_url};
+
+/// A temporary file that has not changed for this long has no writer. Several hosts with different clocks can share a directory.
+const WRITE_PAUSE_MAX: Duration = Duration::from_hours(24);
 
 /// Writes the content of a file.
 pub(crate) type Content<'a> = &'a dyn Fn(&mut dyn Write) -> io::Result<()>;
@@ -83,6 +87,26 @@ pub(crate) fn write(path: &Path, content: Content<'_>) -> io::Result<u64> {
     written().inspect_err(|_| drop(fs::remove_file(&unfinished)))
 }
 
+/// Removes the temporary files that [`write`] has left in a directory when its process was killed. A failure only wastes space.
+pub(crate) fn remove_unfinished(dir: &Path) {
+    if is_url(dir) {
+        return;
+    }
+    let is_temporary = |path: &PathBuf| {
+        let stem = path.to_str().and_then(|path| path.strip_suffix(".unfinished"));
+        let number = stem.and_then(|stem| stem.rsplit_once('.')).map_or("", |(_, number)| number);
+        number.len() == 16 && number.bytes().all(|digit| digit.is_ascii_hexdigit())
+    };
+    for path in list(dir).into_iter().flatten().filter(is_temporary) {
+        let modified = machine::path(&path).and_then(fs::metadata).and_then(|file| file.modified());
+        if modified.is_ok_and(|at| at.elapsed().is_ok_and(|pause| pause > WRITE_PAUSE_MAX))
+            && let Err(error) = remove(&path)
+        {
+            tracing::warn!(file = %path.display(), %error, "cannot remove the file of an interrupted backup");
+        }
+    }
+}
+
 /// Removes a file or an archive, if it exists.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let is_archive = path.extension().is_some_and(|end| end == "archive");
@@ -144,5 +168,26 @@ mod tests {
         write(&path, &|file| put(&path, b"second").and_then(|()| file.write_all(b"first"))).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"first");
         assert_eq!(list(dir.path()).unwrap(), [path]);
+    }
+
+    /// Each crash during a backup left a copy of the cluster that `--keep` did not apply to.
+    #[test]
+    fn only_old_temporary_files_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let cases = [
+            ("a.0123456789abcdef.unfinished", 25, false),
+            ("b.0123456789abcdef.unfinished", 23, true),
+            ("c.0123456789abcdef.snapshot", 25, true),
+            ("notes.of-my-next-steps.unfinished", 25, true),
+            ("notes.unfinished", 25, true),
+        ];
+        for (name, hours, _) in cases {
+            let modified = std::time::SystemTime::now() - Duration::from_hours(hours);
+            File::create(dir.path().join(name)).unwrap().set_modified(modified).unwrap();
+        }
+        remove_unfinished(dir.path());
+        for (name, _, is_kept) in cases {
+            assert_eq!(dir.path().join(name).exists(), is_kept, "{name}");
+        }
     }
 }

@@ -194,6 +194,7 @@ impl Backup {
         let name = format!("{}-{server}", time.strftime("%Y%m%d-%H%M%S-%3f"));
         let path = dir.join(&name).with_extension("json");
         let snapshot = path.with_extension("snapshot");
+        files::remove_unfinished(dir);
         // The snapshot is compressed, so this is an upper bound.
         let has_room = |disk| check_room(&disk, view.bytes() as u64, Writing::Objects);
         file_system(dir)
