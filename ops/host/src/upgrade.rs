@@ -56,7 +56,15 @@ pub struct Plan {
 }
 
 /// Warns of the unfinished operations on volumes, given by kind and id. One outlasts the restart of a server, but not that of its nodes.
-pub fn of_operations(open: &[(String, String)]) -> Option<Finding> {
+pub fn of_operations(listed: Result<Vec<(String, String)>, String>) -> Option<Finding> {
+    let fix = "run `kontiki volume wait` first, or repeat the operation afterwards";
+    let open = match listed {
+        Ok(open) => open,
+        Err(why) => {
+            let what = format!("cannot tell whether a volume is being moved or restored: {why}");
+            return Some(Finding::warn("volumes", what, fix));
+        }
+    };
     let (kind, id) = open.first()?;
     let more =
         if open.len() > 1 { format!(" with {} other operations", open.len() - 1) } else { String::new() };
@@ -65,7 +73,7 @@ pub fn of_operations(open: &[(String, String)]) -> Option<Finding> {
         format!(
             "the {kind} {id} is under way{more}; if one of its nodes restarts, it fails, and its pods keep the old data"
         ),
-        "run `kontiki volume wait` first, or repeat the operation afterwards",
+        fix,
     ))
 }
 
@@ -250,11 +258,14 @@ mod tests {
 
     #[test]
     fn an_unfinished_move_is_a_warning() {
-        let operations = of_operations(&[("move".into(), "ab".into())]);
+        let operations = of_operations(Ok(vec![("move".into(), "ab".into())]));
         let plan = Facts { operations, ..facts() }.plan(Timestamp::UNIX_EPOCH);
         assert!(plan.findings.iter().any(|one| one.message.starts_with("the move ab is under way")));
         assert!(!plan.is_blocked());
-        assert!(of_operations(&[]).is_none());
+        assert!(of_operations(Ok(Vec::new())).is_none());
+        let unknown = of_operations(Err("forbidden".into())).unwrap();
+        assert_eq!(unknown.result, Outcome::Warn);
+        assert!(unknown.message.ends_with("moved or restored: forbidden"));
     }
 
     #[test]

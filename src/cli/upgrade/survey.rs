@@ -56,10 +56,11 @@ pub(super) async fn run(connection: &Connection, api: &Api, output: Output) -> R
 
 /// The warning of operations on volumes that a restart can end. A list that fails must not prevent a rollback.
 pub(super) async fn operations(api: &Api) -> Option<Finding> {
-    let records =
-        api.get("/api/v1/namespaces/kube-system/configmaps", &[("labelSelector", LABEL)]).await.ok()?;
-    let open = items(&records["items"]).iter().filter_map(Summary::of).filter(|one| !one.is_finished());
-    of_operations(&Vec::from_iter(open.map(|one| (safe(&one.kind), safe(&one.id)))))
+    let listed = api.get("/api/v1/namespaces/kube-system/configmaps", &[("labelSelector", LABEL)]).await;
+    of_operations(listed.map_err(|failure| safe(&failure.summary())).map(|records| {
+        let open = items(&records["items"]).iter().filter_map(Summary::of).filter(|one| !one.is_finished());
+        open.map(|one| (safe(&one.kind), safe(&one.id))).collect()
+    }))
 }
 
 async fn versions(api: &Api, facts: &mut Facts) -> Result<(), Failure> {
