@@ -19,6 +19,7 @@ use kontiki_cluster::data_dir::needed::Needed;
 use kontiki_cluster::keys::file::{self, KeyFile};
 use kontiki_cluster::keys::rotation;
 use kontiki_cluster::keys::signing::Subject;
+use kontiki_cluster::witness;
 
 /// A server looks every ten seconds whether a certificate is due.
 const RENEWAL_DELAY_MAX: SignedDuration = SignedDuration::from_mins(5);
@@ -35,13 +36,19 @@ pub(super) fn of_certificates(
 ) -> Vec<Finding> {
     let data_dir = dir.parent().filter(|parent| *parent != Path::new(DEFAULT_DATA_DIR));
     let flag = data_dir.map(|dir| format!(" --data-dir {}", quoted(dir.display()))).unwrap_or_default();
+    // The command looks only in these folders of a data directory, which `kontiki dev` does not have.
+    let renewal = if dir.ends_with("server") || dir.ends_with(witness::FOLDER) {
+        format!("renew it {}", server.run(format_args!("{RENEW}{flag}")))
+    } else {
+        "read the cause in the output of `kontiki dev`, which keeps trying".to_owned()
+    };
     let finding = |certificate: &CertificateInfo| {
         let CertificateInfo { identity, expires, next_renewal, .. } = certificate;
         let tense = if *expires <= now { "has expired" } else { "expires" };
         let (what, fix) = match next_renewal {
             Some(_) => (
                 format!("the certificate of {identity} on {server} is not renewed, and {tense} {expires:.0}"),
-                format!("renew it {}", server.run(format_args!("{RENEW}{flag}"))),
+                renewal.clone(),
             ),
             None => {
                 (format!("the CA {identity} {tense} {expires:.0}"), Subject::Authority.command().to_owned())
@@ -212,13 +219,13 @@ mod tests {
                 state,
                 file: "x.crt".into(),
             };
-            let found = of_certificates(
-                &Server::named("a".into()),
-                Path::new("/my data/server"),
-                &[certificate],
-                now,
-            );
-            assert_eq!(found.first().map(|one| (&*one.name, &*one.fix)), expected, "{end}");
+            let all = [certificate];
+            for dir in ["/my data/server", "/my data/witness"] {
+                let found = of_certificates(&Server::named("a".into()), Path::new(dir), &all, now);
+                assert_eq!(found.first().map(|one| (&*one.name, &*one.fix)), expected, "{dir}: {end}");
+            }
+            let of_dev = of_certificates(&Server::named("a".into()), Path::new("/dev-data"), &all, now);
+            assert!(of_dev.iter().all(|one| !one.fix.contains("--data-dir")), "{end}");
         }
     }
 }
