@@ -127,6 +127,10 @@ done
 on agent-0 umount $ROOT
 [ -n "${KONTIKI_FULL:-}" ] || exit 0
 
+# The node has taken that file system for the disk of its volumes.
+named VolumeDiskMissing node/agent-0 "degraded*touch $ROOT/.kontiki-new*"
+on agent-0 touch $ROOT/.kontiki-new
+
 # The servers cannot reach the agent, its nameserver is silent, a namespace waits for a finalizer, and the pool loses an address.
 pool 172.30.0.210-172.30.0.211
 apply v1 Service balanced 'spec: {type: LoadBalancer, loadBalancerIP: 172.30.0.211, selector: {run: web}, ports: [{port: 81}]}'
