@@ -12,7 +12,7 @@ use crate::failure::{Code, Failure};
 pub fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
     use std::io::Write;
     use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-    // The directory may be the user's, so the name is one that nobody else chooses.
+    // The directory may be the user's, so the name must differ from those of the user's files.
     let temporary = path.with_added_extension("kontiki-unfinished");
     let written = || -> std::io::Result<()> {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
