@@ -46,6 +46,7 @@ mod rotate;
 mod secrets;
 mod separate;
 mod server;
+mod server_dir;
 mod settings;
 mod status;
 mod table;

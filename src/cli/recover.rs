@@ -17,7 +17,7 @@ use raft_store::peers::grpc::PEER_NAME;
 use raft_store::{MemberId, MemberInfo, Position, StoppedMember};
 
 use super::keys::Keys;
-use super::rehearsal::create_server_dir;
+use super::server_dir::create_server_dir;
 
 const SERVER: &str = "server";
 

@@ -1,18 +1,16 @@
-//! What the commands that start a copy of a cluster share: their flags, the reading of the backup, and the new data directory.
+//! What the commands that start a copy of a cluster share: their flags and the reading of the backup.
 
 mod choices;
 
 use std::io::Write as _;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use command::failure::{Code, Failure, Step as _};
+use command::failure::{Failure, Step as _};
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::folder::LoadedState;
 use kontiki_backup::moment::Moment;
 use kontiki_backup::{history, selection};
-use kontiki_cluster::data_dir;
 use kontiki_cluster::rehearsal::{ClusterCopy, Original, VolumeData};
 use kontiki_volumes::backups::Password;
 use kontiki_volumes::inventory::StoredObjects;
@@ -178,25 +176,6 @@ impl Rehearsal {
 /// A further line of a report for each warning. They contain what users wrote.
 pub(super) fn listed(warnings: &[String]) -> String {
     warnings.iter().flat_map(|warning| ["\n".to_owned(), format!("  ! {}", safe(warning))]).collect()
-}
-
-/// Creates the directory of a server, which must not exist. It gets its name only when `fill` has completed it.
-pub(super) fn create_server_dir(
-    dir: &Path,
-    fill: impl FnOnce(&Path) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let dir = std::path::absolute(dir).step("cannot find the data directory")?;
-    let parent = dir.parent().ok_or_else(|| Failure::new(Code::Usage, "/ cannot be a data directory"))?;
-    let unfinished = dir.with_added_extension("restoring");
-    let failed =
-        |error: std::io::Error| data_dir::explained(parent, "cannot write the restored data", &error);
-    // What an interrupted attempt has left.
-    unfinished.exists().then(|| std::fs::remove_dir_all(&unfinished)).transpose().map_err(failed)?;
-    std::fs::create_dir_all(parent)
-        .and_then(|()| std::fs::DirBuilder::new().mode(0o700).create(&unfinished))
-        .map_err(failed)?;
-    fill(&unfinished)?;
-    std::fs::rename(&unfinished, &dir).and_then(|()| std::fs::File::open(parent)?.sync_all()).map_err(failed)
 }
 
 /// The directory of the backups, also if `--from` names one of them.

@@ -26,7 +26,8 @@ use kontiki_volumes::operations::restored::Restored;
 
 use super::backup::{CommandOutput, directory};
 use super::member::{Connection, Output};
-use super::rehearsal::{Source, Volumes, create_server_dir, destination, listed};
+use super::rehearsal::{Source, Volumes, destination, listed};
+use super::server_dir::create_server_dir;
 use super::{parts, volume};
 use report::report;
 

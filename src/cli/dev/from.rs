@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use command::failure::{Code, Failure};
 
-use crate::cli::rehearsal::{CopyFlags, Volumes, create_server_dir};
+use crate::cli::rehearsal::{CopyFlags, Volumes};
+use crate::cli::server_dir::create_server_dir;
 
 #[derive(Debug, Args)]
 pub(super) struct FromBackup {

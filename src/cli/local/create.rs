@@ -10,7 +10,8 @@ use jiff::SignedDuration;
 use kontiki_cluster::kubeconfig::{Overrides, Remote};
 use kontiki_local::clusters::usage;
 
-use crate::cli::rehearsal::{CopyFlags, Volumes, create_server_dir};
+use crate::cli::rehearsal::{CopyFlags, Volumes};
+use crate::cli::server_dir::create_server_dir;
 use crate::cli::volume;
 
 /// The time in which the further hosts join, so that they get a share of the volumes.
