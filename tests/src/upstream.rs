@@ -151,6 +151,8 @@ impl Upstream {
             format!("--etcd-servers=http://127.0.0.1:{etcd}"),
             format!("--secure-port={port}"),
             "--bind-address=127.0.0.1".to_owned(),
+            // Without it, the machine would need a default route. It must not be a loopback address, and nothing connects to it.
+            "--advertise-address=192.0.2.1".to_owned(),
             format!("--cert-dir={}", self.path("certs")),
             format!("--token-auth-file={}", self.path("tokens")),
             format!("--client-ca-file={}", self.path("ca.crt")),
