@@ -6,7 +6,7 @@ set -Eeuo pipefail
 . tests/upstream/swap/parts.sh
 mkdir "$HOME/cell" && cd "$HOME/cell"
 trap 'echo "${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND failed"' ERR
-trap '[ $? = 0 ] || { timeout 10 kubectl get nodes,pods -o wide; timeout 10 kubectl events | tail; tail -n 12 ./k*.log | cut -c 1-300; }' EXIT
+trap '[ $? = 0 ] || { set +e; timeout 10 kubectl get nodes,pods -o wide; timeout 10 kubectl events | tail; tail -n 12 ./k*.log | cut -c 1-300; }' EXIT
 
 # settles COUNT: waits until the Service has this number of ready pods, and there are no others.
 settles() {

@@ -5,7 +5,7 @@
 . tests/upstream/swap/parts.sh
 . tests/server/imports/prelude.sh
 mkdir "$HOME/cell" && cd "$HOME/cell"
-trap '[ $? = 0 ] || { timeout 10 kubectl get nodes,pods,services -A -o wide; tail -n 20 ./k*.log | cut -c 1-300; }' EXIT
+trap '[ $? = 0 ] || { set +e; timeout 10 kubectl get nodes,pods,services -A -o wide; tail -n 20 ./k*.log | cut -c 1-300; }' EXIT
 export KUBECONFIG=/etc/kontiki/kubeconfig PATIENCE=300
 NODE=10.0.0.12
 

@@ -5,7 +5,7 @@
 . tests/upstream/swap/parts.sh
 . tests/server/imports/prelude.sh
 mkdir "$HOME/cell" && cd "$HOME/cell"
-trap '[ $? = 0 ] || { timeout 10 kubectl get nodes,pods -A -o wide; tail -n 12 ./k*.log /var/log/pods/*/*/*.log | cut -c 1-300; }' EXIT
+trap '[ $? = 0 ] || { set +e; timeout 10 kubectl get nodes,pods -A -o wide; tail -n 12 ./k*.log /var/log/pods/*/*/*.log | cut -c 1-300; }' EXIT
 PATIENCE=400 VERSION=$("$UPSTREAM/kubeadm" version -o short) ETCD=$("$UPSTREAM/etcd" --version | sed -n 's/^etcd Version: //p')
 export ETCDCTL_API=3 ETCDCTL_CACERT=/etc/kubernetes/pki/etcd/ca.crt ETCDCTL_ENDPOINTS=https://127.0.0.1:2379
 export ETCDCTL_CERT=/etc/kubernetes/pki/etcd/server.crt ETCDCTL_KEY=/etc/kubernetes/pki/etcd/server.key

@@ -8,7 +8,7 @@ exec 3>"$SHARED/commands" 4<"$SHARED/answers"
 . tests/upstream/swap/parts.sh
 mkdir "$HOME/cell" && cd "$HOME/cell"
 trap 'echo "${BASH_SOURCE[0]}:$LINENO: $BASH_COMMAND failed"' ERR
-trap '[ $? = 0 ] || { timeout 10 kubectl get nodes,pods -A -o wide; tail -n 12 ./[ek]*.log | cut -c 1-300; }' EXIT
+trap '[ $? = 0 ] || { set +e; timeout 10 kubectl get nodes,pods -A -o wide; tail -n 12 ./[ek]*.log | cut -c 1-300; }' EXIT
 WORKER=10.0.0.13 PAGE='hello from kontiki' WORKLOADS=(deployment/web statefulset/db daemonset/agent)
 DATA=/opt/local-path-provisioner/pvc-1_default_data-db-0
 
