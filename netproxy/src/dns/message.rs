@@ -168,7 +168,9 @@ fn edns() -> Edns {
 
 /// Encodes `reply`. If a datagram cannot hold it, it contains as many answers as fit, and the truncation bit is set:
 /// some clients cannot repeat the query over TCP and use the answers that they got.
-pub fn encoded(reply: Message, query: &Message, datagram: bool) -> Outcome {
+pub fn encoded(mut reply: Message, query: &Message, datagram: bool) -> Outcome {
+    // One question always fits. The refusal of many would exceed every limit, and be larger than the query.
+    reply.queries.truncate(1);
     let limit = match (&query.edns, datagram) {
         (_, false) => usize::from(u16::MAX),
         (Some(edns), true) => usize::from(edns.max_payload().min(EDNS_MAX)).max(PLAIN_MAX),

@@ -192,6 +192,18 @@ fn unsupported_queries_are_refused() {
 }
 
 #[test]
+fn a_reply_repeats_only_the_first_of_many_questions() {
+    let mut asked = query("web.ns.svc.cluster.local.", RecordType::A);
+    asked.queries = vec![asked.queries[0].clone(); 1000];
+    let bytes = asked.to_vec().expect("encodes");
+    for outcome in [answer(&zone(1), &bytes, true), refused(&bytes, true), shortened(&bytes, &asked)] {
+        let Outcome::Reply(reply) = outcome else { panic!("no reply") };
+        assert!(reply.len() <= PLAIN_MAX, "{} bytes", reply.len());
+        assert_eq!(Message::from_vec(&reply).expect("decodes").queries, asked.queries[..1]);
+    }
+}
+
+#[test]
 fn an_invalid_query_is_ignored() {
     assert!(matches!(answer(&zone(1), b"\x00\x01", true), Outcome::Ignore));
     assert!(matches!(refused(b"\x00\x01", true), Outcome::Ignore));
