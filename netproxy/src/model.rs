@@ -153,10 +153,6 @@ pub struct Frontend {
     pub cluster: Vec<IpAddr>,
     /// The external IPs and the load balancer's IPs.
     pub external: Vec<IpAddr>,
-    /// The address among `external` that belongs to this node.
-    pub hosted: Option<IpAddr>,
-    /// The addresses among `external` that are from `externalIPs`. Each may belong to this host or to another one.
-    pub external_ips: Vec<IpAddr>,
     /// The addresses among `external` that are from the pool of the built-in load balancer. One node holds each of them.
     pub announced: Vec<IpAddr>,
     /// The source restriction of the load balancer's IPs.
@@ -175,13 +171,9 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// The addresses among `external` that have other uses than Services. IPVS would take all their ports.
-    pub fn shared(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        self.external_ips.iter().copied().chain(self.hosted)
-    }
-
-    /// Returns whether clients outside the cluster can reach this port.
-    pub fn has_outside(&self) -> bool {
-        self.port.node_port.is_some() || !self.external.is_empty()
+    /// The addresses among `external` that Kontiki has not allocated. Each may belong to this host or to another machine, so
+    /// it is never assigned to a device.
+    pub fn foreign(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        self.external.iter().copied().filter(|address| !self.announced.contains(address))
     }
 }

@@ -73,7 +73,7 @@ pub struct Options {
 /// The resolver cannot listen on its address, or the kernel does not support `options.mode`.
 pub fn run(client: Client, options: Options, stop: CancellationToken) -> BoxFuture<'static, io::Result<()>> {
     Box::pin(async move {
-        let plane = open_plane(&options)?;
+        let plane = open_plane(&options).await?;
         let upstreams = if options.upstreams.is_empty() {
             dns::system_resolvers(options.dns_listen.ip())
         } else {
@@ -124,7 +124,10 @@ async fn proxy(
     (resolver, quarantine): (Arc<Resolver>, Quarantine),
     plane: Option<Choice<IpvsPlane>>,
 ) -> io::Result<()> {
-    let plane = plane.map_or_else(|| open_plane(options), Ok)?;
+    let plane = match plane {
+        Some(plane) => plane,
+        None => open_plane(options).await?,
+    };
     resolver.update(|zone| *zone = empty_zone(options));
     let settings =
         options.dns_address.map(|_| dns::follow_settings(client.clone(), resolver.clone(), &options.domain));
@@ -195,12 +198,13 @@ pub fn usable(mode: ProxyMode) -> io::Result<()> {
 
 /// Selects how Services are implemented, and removes what an earlier run in the other mode has left in the kernel. The
 /// nftables table is replaced in both modes; IPVS objects are recognized by their dummy device.
-fn open_plane(options: &Options) -> io::Result<Choice<IpvsPlane>> {
+async fn open_plane(options: &Options) -> io::Result<Choice<IpvsPlane>> {
     // The IPVS objects may be those of kube-proxy, which uses the same device.
     if !options.has_services {
         return Ok(Choice::Nftables);
     }
-    let (choice, reason) = mode::choose(options.mode, || IpvsPlane::open(networks(options, false)))?;
+    let has_slots = kernel::Nft.has_slots().await;
+    let (choice, reason) = mode::choose(options.mode, || IpvsPlane::open(networks(options, has_slots)))?;
     tracing::info!(requested = %options.mode, mode = %choice.mode(), reason, "selected proxy mode");
     if matches!(choice, Choice::Nftables) {
         match Ipvs::has_leftovers() {
@@ -239,8 +243,6 @@ fn dns_frontends(options: &Options) -> Vec<Frontend> {
         family: Family::of(address),
         cluster: vec![address],
         external: Vec::new(),
-        hosted: None,
-        external_ips: Vec::new(),
         announced: Vec::new(),
         guard: None,
         affinity: None,

@@ -40,15 +40,10 @@ const RETRY: Duration = Duration::from_secs(2);
 pub struct Exposures {
     /// The Services with addresses to announce.
     announced: watch::Sender<BTreeMap<ServiceId, Exposure>>,
-    /// Whether a Service has had an address of any load balancer.
-    has_address: watch::Sender<bool>,
 }
 
 impl Exposures {
     pub fn set(&self, id: &ServiceId, exposure: Exposure) {
-        if exposure.has_address {
-            self.has_address.send_replace(true);
-        }
         self.announced.send_if_modified(|all| match exposure.announced.is_empty() {
             true => all.remove(id).is_some(),
             false => all.insert(id.clone(), exposure.clone()) != Some(exposure),
@@ -58,13 +53,12 @@ impl Exposures {
 
 /// Runs for the node with this name and address.
 pub async fn announce(client: Client, name: String, own: IpAddr, mode: ProxyMode, exposures: Exposures) {
-    if mode == ProxyMode::Ipvs {
-        // Also for the addresses of MetalLB or kube-vip, which ask for `strictARP` of upstream's proxy.
-        drop(exposures.has_address.subscribe().wait_for(|has| *has).await);
-        settings::hide_dummy_addresses();
-    }
     let mut exposed = exposures.announced.subscribe();
     drop(exposed.wait_for(|all| !all.is_empty()).await);
+    if mode == ProxyMode::Ipvs {
+        settings::hide_dummy_addresses();
+    }
+
     loop {
         let mut announcer = Announcer {
             name: &name,

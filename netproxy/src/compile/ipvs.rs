@@ -1,7 +1,7 @@
 //! Compiles frontends to IPVS virtual servers, and changes to commands.
 //!
-//! A virtual server handles packets that are addressed to this node. Therefore all addresses of Services are assigned
-//! to a dummy device. The kernel finds the virtual server with a hash lookup, whose cost does not depend on the number
+//! A virtual server handles packets that are addressed to this node. Therefore the cluster IPs and the addresses of the pool
+//! are assigned to a dummy device. The kernel finds the virtual server with a hash lookup, whose cost does not depend on the number
 //! of Services. A few nftables rules, which are the same for all Services, look into sets to decide which packets get
 //! another source address.
 //!
@@ -15,6 +15,9 @@
 //! Local` requires at external addresses and node ports. nftables rules for the Service redirect such packets before
 //! IPVS handles them. Source ranges of load balancers are rules of the Service too.
 //!
+//! *Invariant:* an address that Kontiki has not allocated is never assigned to the device. It gets the same rules as in nftables
+//! mode. On the device, an address of this host would refuse all other ports, and that of another machine would hide that machine.
+//!
 //! Upstream: `pkg/proxy/ipvs`.
 
 mod base;
@@ -27,5 +30,5 @@ pub use element::SetElement;
 pub use ledger::{Command, InstalledObjects, Ledger};
 pub use objects::{Objects, Server, ServerKey, objects};
 
-/// The dummy device that has the addresses of all Services. kube-proxy uses the same name.
+/// The dummy device that has the cluster IPs and the addresses of the pool. kube-proxy uses the same name.
 pub const DEVICE: &str = "kube-ipvs0";

@@ -22,7 +22,10 @@ mod objects;
 mod slots;
 mod transaction;
 
-pub use base::{ANNOUNCED, MASQUERADE_MARK, Networks, POD_SET, Syntax, TABLE, base, loopback_guard, syntax};
+pub use base::{
+    ANNOUNCED, MASQUERADE_MARK, Networks, POD_SET, Syntax, TABLE, address_definitions, base, loopback_guard,
+    syntax,
+};
 pub use element::{Element, Field, bytes};
 pub use objects::{CLUSTER_IPS, LOOPS, ipvs_exceptions, table_objects};
 pub use transaction::{ElementChange, TableObjects, Transaction};

@@ -2,11 +2,13 @@
 //!
 //! Upstream: `pkg/proxy`.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{Port, Protocol, Range, Service, ServiceId};
 
@@ -74,14 +76,15 @@ pub fn service(service: &core::Service) -> Option<Service> {
     }
     let cluster = spec.cluster_ips.clone().unwrap_or_else(|| spec.cluster_ip.iter().cloned().collect());
     let balancer = balancer_addresses(service, false);
-    let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let is_built_in =
-        conditions.any(|condition| condition.type_ == BALANCER_CONDITION && condition.status == "True");
+    let condition = balancer_condition(service);
+    let hosted = balancer_addresses(service, true);
+    // Another controller may have replaced the addresses and left the condition.
+    let is_assigned = condition.is_some_and(|condition| names_all(condition, balancer.iter().chain(&hosted)));
     let mut external = addresses(spec.external_ips.iter().flatten());
     external.extend(&balancer);
     Some(Service {
-        hosted: if is_built_in { balancer_addresses(service, true) } else { Vec::new() },
-        is_announced: is_built_in,
+        hosted: if is_assigned { hosted } else { Vec::new() },
+        is_announced: is_assigned,
         is_ingress: id.namespace == INGRESS_NAMESPACE && spec.selector.is_none(),
         health_port: spec
             .health_check_node_port
@@ -91,12 +94,25 @@ pub fn service(service: &core::Service) -> Option<Service> {
         cluster: addresses(cluster.iter()),
         external,
         balancer,
-        source_ranges: source_ranges(service, spec, is_built_in),
+        source_ranges: source_ranges(service, spec, condition.is_some()),
         ports: spec.ports.iter().flatten().filter_map(port).collect(),
         affinity: affinity(spec),
         internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
         external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
     })
+}
+
+/// The condition of a Service to which the built-in load balancer has given addresses.
+fn balancer_condition(service: &core::Service) -> Option<&Condition> {
+    let conditions = service.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|condition| condition.type_ == BALANCER_CONDITION && condition.status == "True")
+}
+
+/// Whether the message of the condition, such as `assigned 192.0.2.1, 192.0.2.2`, has all these addresses.
+fn names_all<'a>(condition: &Condition, mut addresses: impl Iterator<Item = &'a IpAddr>) -> bool {
+    let named: BTreeSet<IpAddr> =
+        condition.message.split([' ', ',']).filter_map(|word| word.parse().ok()).collect();
+    addresses.all(|address| named.contains(address))
 }
 
 /// The clients that may use the addresses of the load balancer. Without a range of its family, an address is open to all.
@@ -246,5 +262,25 @@ mod tests {
         check("False", &["192.000.2.0/24"], "", "0.0.0.0/32 ::/128");
         check("False", &["2001:db8::/32"], "", "2001:db8::/32");
         check("False", &[], "192.0.2.0/24", "");
+    }
+
+    #[test]
+    fn only_an_address_that_the_built_in_load_balancer_has_assigned_is_announced() {
+        for (address, is_announced) in [("192.0.2.240", true), ("192.0.2.24", false)] {
+            let condition = json!({
+                "type": BALANCER_CONDITION, "status": "True", "reason": "Assigned",
+                "message": "assigned 192.0.2.240, 2001:db8::1", "lastTransitionTime": "2026-01-01T00:00:00Z",
+            });
+            let tree = json!({
+                "apiVersion": "v1", "kind": "Service",
+                "metadata": { "namespace": "a", "name": "web" },
+                "spec": { "clusterIP": "10.96.0.9" },
+                "status": { "conditions": [condition], "loadBalancer": { "ingress": [{ "ip": address }] } },
+            });
+
+            let converted = service(&json_tree::from_value(tree).unwrap()).unwrap();
+
+            assert_eq!(converted.is_announced, is_announced, "{address}");
+        }
     }
 }

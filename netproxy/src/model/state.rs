@@ -49,8 +49,6 @@ pub struct State {
 pub struct Exposure {
     /// The addresses that one of the nodes announces.
     pub announced: Vec<IpAddr>,
-    /// Whether the nodes accept packets for an address of a load balancer, also of another one.
-    pub has_address: bool,
     /// With `externalTrafficPolicy: Local`, the nodes with ready backends and the number of these.
     pub nodes: Option<BTreeMap<String, usize>>,
     /// The port at which each node says whether it has backends.
@@ -139,8 +137,7 @@ impl State {
             pods.into_iter().for_each(|(node, _)| *nodes.entry(node.clone()).or_default() += 1);
             nodes
         });
-        let has_address = !service.balancer.is_empty();
-        Exposure { announced: announced(service), has_address, nodes, health_port: service.health_port }
+        Exposure { announced: announced(service), nodes, health_port: service.health_port }
     }
 
     /// Adds or replaces an EndpointSlice. Returns the Services whose frontends may have changed.
@@ -246,8 +243,6 @@ impl State {
             family,
             cluster: owned(&service.cluster, &[Claim::Cluster]),
             external: owned(&service.external, &[Claim::Balancer, Claim::External]),
-            hosted: owned(&service.hosted, &[Claim::Balancer]).pop(),
-            external_ips: owned(&service.external, &[Claim::External]),
             announced: owned(&announced(service), &[Claim::Balancer]),
             guard: guard(service, owned(&service.balancer, &[Claim::Balancer]), family),
             affinity: affinity(service),

@@ -228,13 +228,10 @@ impl Plane for IpvsPlane {
         let rules = self.rules(changes);
         self.kernel.commit(&rules).await?;
         self.execute(&commands)?;
-        let translated = changes.iter().filter(|change| {
-            change
-                .old
-                .as_ref()
-                .or(change.new.as_ref())
-                .is_some_and(|frontend| frontend.shared().next().is_some() || frontend.external_local)
-        });
+        let is_translated =
+            |frontend: &Frontend| frontend.foreign().next().is_some() || frontend.external_local;
+        let translated =
+            changes.iter().filter(|change| change.old.iter().chain(&change.new).any(is_translated));
         delete_flows(translated.flat_map(stale_flows).collect()).await;
         self.in_sync.confirm();
         Ok(())

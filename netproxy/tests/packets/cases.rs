@@ -62,6 +62,16 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("- own-ip", "client", "node", "n kept"),
     ("ab neighbour-ip", "node", "c", "c"),
     ("ab neighbour-ip", "a", "c", "c kept"),
+    // So does an address that another controller has written into the status.
+    ("ab own-status", "client", "hosted", "ab node"),
+    ("ab own-status", "client", "node", "n kept"),
+    ("ab own-status", "client", "nodeport", "ab node"),
+    ("ab client-status", "client", "nodeport", "ab node"),
+    // An address of the pool.
+    ("abc announced", "client", "balancer", "abc node"),
+    ("abc announced external-local", "client", "balancer", "ab kept"),
+    ("c announced external-local", "a", "balancer", "c kept"),
+    ("ab announced a-only", "client", "balancer", "silence"),
     // The ingress proxy of the node sees its clients.
     ("- ingress hosted", "client", "hosted", "n kept"),
     ("- ingress hosted", "client", "balancer", "n kept"),

@@ -88,9 +88,10 @@ pub fn ipvs() -> io::Result<(Runtime, IpvsPlane)> {
 /// Like [`ipvs`], with node ports only in these ranges.
 pub fn ipvs_at(node_ports: &OpenRanges) -> io::Result<(Runtime, IpvsPlane)> {
     let runtime = runtime();
+    let has_slots = runtime.block_on(netproxy::kernel::Nft.has_slots());
     let plane = {
         let _inside = runtime.enter();
-        IpvsPlane::open(networks(false, node_ports))?
+        IpvsPlane::open(networks(has_slots, node_ports))?
     };
     Ok((runtime, plane))
 }

@@ -36,15 +36,20 @@ pub fn objects(net: &Net, words: &str) -> (Service, Slice) {
         () if has("a-only") => sources("a").to_vec(),
         () => Vec::new(),
     };
+    let balancer = match () {
+        () if has("own-status") => to("hosted"),
+        () if has("client-status") => to("client"),
+        () => to("balancer"),
+    };
     let service = Service {
         id: id(),
         cluster: to("cluster").to_vec(),
         external: match () {
             () if has("own-ip") => [to("hosted"), to("balancer")].concat(),
             () if has("neighbour-ip") => [to("c"), to("balancer")].concat(),
-            () => [to("external"), to("balancer")].concat(),
+            () => [to("external"), balancer].concat(),
         },
-        balancer: to("balancer").to_vec(),
+        balancer: balancer.to_vec(),
         source_ranges,
         ports: ports(match () {
             () if has("ingress") => PORT,

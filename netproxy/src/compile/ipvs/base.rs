@@ -1,21 +1,23 @@
 //! The nftables table that complements IPVS. It is the same for all Services, except for the rules of those that IPVS
 //! cannot handle alone.
 
-use crate::compile::nftables::{MASQUERADE_MARK, Networks, Syntax, TABLE, loopback_guard, syntax};
+use crate::compile::nftables::{
+    MASQUERADE_MARK, Networks, Syntax, TABLE, address_definitions, loopback_guard, syntax,
+};
 
 /// Returns a script that replaces the whole table by one without Services.
 pub fn base(networks: &Networks) -> String {
     let syntax = syntax(networks.family);
     let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n", ip = syntax.ip);
     script.push_str(&networks.pod_definitions());
-    script.push_str(&sets(&syntax));
+    script.push_str(&sets(&syntax, &address_definitions(networks)));
     script.push_str(&services(&syntax, &networks.has_node_ports()));
     script.push_str(&around_ipvs(&syntax, &networks.pod_match()));
     script.push_str(&loopback_guard(&syntax));
     script
 }
 
-fn sets(Syntax { ip, address, .. }: &Syntax) -> String {
+fn sets(Syntax { ip, address, .. }: &Syntax, of_foreign_addresses: &str) -> String {
     let socket = format!("{address} . inet_proto . inet_service");
     format!(
         "table {ip} {TABLE} {{
@@ -26,8 +28,7 @@ fn sets(Syntax { ip, address, .. }: &Syntax) -> String {
   set keep-source {{ type {socket}; }}
   set silent {{ type {socket}; }}
   set silent-outside {{ type {socket}; }}
-  set refused {{ type {socket}; }}
-  map service-ips {{ type {socket} : verdict; }}
+{of_foreign_addresses}  map service-ips {{ type {socket} : verdict; }}
   map service-nodeports {{ type inet_proto . inet_service : verdict; }}
   map guarded-ips {{ type {socket} : verdict; }}
 }}
@@ -35,8 +36,8 @@ fn sets(Syntax { ip, address, .. }: &Syntax) -> String {
     )
 }
 
-/// Chains for Services with their own rules. They replace the destination by a backend's address before IPVS sees the
-/// packet.
+/// Chains for foreign addresses and for Services with their own rules. They replace the destination by a backend's address
+/// before IPVS sees the packet.
 fn services(Syntax { ip, .. }: &Syntax, has_node_ports: &str) -> String {
     format!(
         "table {ip} {TABLE} {{
@@ -44,6 +45,7 @@ fn services(Syntax { ip, .. }: &Syntax, has_node_ports: &str) -> String {
   chain drop-chain {{ drop; }}
   chain services {{
     {ip} daddr . meta l4proto . th dport vmap @service-ips
+    {ip} daddr . meta l4proto . th dport @external-ips meta mark set meta mark or {MASQUERADE_MARK} goto select-ips
     {has_node_ports} meta l4proto . th dport vmap @service-nodeports
   }}
   chain guard {{ ct state new {ip} daddr . meta l4proto . th dport vmap @guarded-ips; }}
@@ -63,12 +65,13 @@ fn around_ipvs(Syntax { ip, .. }: &Syntax, pods: &str) -> String {
     format!(
         "table {ip} {TABLE} {{
   chain unserved {{
-    {to} @silent-outside drop
-    {to} @refused reject
+    {to} @rejected-ips reject
+    {to} @dropped-ips drop
   }}
   chain filter-forward {{ type filter hook forward priority -110; ct state new jump unserved; }}
   chain arrivals {{
     {to} @silent drop
+    {to} @silent-outside drop
     jump unserved
     {ip} saddr {pods} {ip} daddr @cluster-ips return
     {to} @keep-source return
@@ -79,7 +82,7 @@ fn around_ipvs(Syntax { ip, .. }: &Syntax, pods: &str) -> String {
     type filter hook output priority -110;
     jump guard
     ct state new {to} @silent drop
-    ct state new {to} @refused reject
+    ct state new {to} @rejected-ips reject
     ct state new {ip} daddr @own-ips jump mark-for-masquerade
   }}
   chain filter-input-after {{

@@ -10,7 +10,7 @@ use crate::model::{Family, Protocol};
 pub enum SetElement {
     /// A cluster IP. Pods keep their source address when they send to it.
     Cluster(IpAddr),
-    /// Any address of a Service. Packets to it that no virtual server handles are rejected.
+    /// An address of the dummy device. Packets to it that no virtual server handles are rejected.
     Service(IpAddr),
     /// A backend's address. A packet from the backend to itself needs another source address, because otherwise the
     /// backend would respond to itself directly.
@@ -21,8 +21,6 @@ pub enum SetElement {
     Silent(Socket),
     /// Packets from other hosts to this address and port are dropped.
     SilentOutside(Socket),
-    /// Packets to this address and port, which has no virtual server, are rejected.
-    Refused(Socket),
 }
 
 /// An address, a transport protocol and a port.
@@ -41,7 +39,6 @@ impl SetElement {
             Self::KeepSource(socket) => of_socket("keep-source", socket),
             Self::Silent(socket) => of_socket("silent", socket),
             Self::SilentOutside(socket) => of_socket("silent-outside", socket),
-            Self::Refused(socket) => of_socket("refused", socket),
         };
         key.insert(0, Field::Address(address));
         ElementChange { family: Family::of(address), is_added, element: Element::of(set, &key) }

@@ -30,7 +30,7 @@ pub struct Server {
 pub struct Objects {
     /// The virtual servers.
     pub servers: BTreeMap<ServerKey, Server>,
-    /// The Service's addresses, which have to be assigned to the dummy device.
+    /// The addresses that Kontiki has allocated for the Service, which have to be assigned to the dummy device.
     pub addresses: BTreeSet<IpAddr>,
     /// The set elements for the nftables rules.
     pub elements: BTreeSet<SetElement>,
@@ -53,26 +53,13 @@ struct Compiler<'a> {
 
 impl Compiler<'_> {
     fn compile(&mut self) {
-        let Frontend { cluster, external, internal, outside, port, .. } = self.frontend;
+        let Frontend { cluster, announced, internal, outside, port, .. } = self.frontend;
         for address in cluster {
             self.add_address(*address);
             self.objects.elements.insert(SetElement::Cluster(*address));
             self.serve(*address, port.port, internal, SetElement::Silent);
         }
-        let shared: BTreeSet<IpAddr> = self.frontend.shared().collect();
-        let socket = |address: &IpAddr| (*address, port.protocol, port.port);
-        match outside {
-            Backends::To(_) => {}
-            Backends::Drop => {
-                self.objects.elements.extend(shared.iter().map(socket).map(SetElement::SilentOutside))
-            }
-            Backends::Reject => self
-                .objects
-                .elements
-                .extend(self.frontend.external_ips.iter().map(socket).map(SetElement::Refused)),
-        }
-        // On the dummy device, the address of this host would refuse all other ports, and that of another host would hide it.
-        for address in external.iter().filter(|address| !shared.contains(address)) {
+        for address in announced {
             self.add_address(*address);
             self.serve_outside(*address, port.port);
         }

@@ -98,21 +98,26 @@ pub fn loopback_guard(Syntax { ip, loopback, .. }: &Syntax) -> String {
     )
 }
 
-/// The sets and chains that exist once for addresses, with the key `to`, and once for node ports, with the key `port`.
-fn shared(networks: &Networks, to: &str, port: &str) -> String {
+/// The sets and chains for frontends at addresses.
+pub fn address_definitions(networks: &Networks) -> String {
     let Syntax { ip, address, .. } = syntax(networks.family);
-    let mut shared = String::new();
-    for (kind, key, first) in [("ips", to, format!("{address} . ")), ("nodeports", port, String::new())] {
-        shared.push_str(&if networks.has_slots {
-            slots::definitions(ip, kind, key)
-        } else {
-            format!("  chain select-{kind} {{ }}\n")
-        });
-        for set in ["external", "rejected", "dropped"] {
-            let _ = writeln!(shared, "  set {set}-{kind} {{ type {first}inet_proto . inet_service; }}");
-        }
+    let key = format!("{ip} daddr . meta l4proto . th dport");
+
+    definitions(networks, "ips", &key, &format!("{address} . inet_proto . inet_service"))
+}
+
+/// The sets and chains that exist once for addresses and once for node ports.
+fn definitions(networks: &Networks, kind: &str, key: &str, key_type: &str) -> String {
+    let mut text = if networks.has_slots {
+        slots::definitions(syntax(networks.family).ip, kind, key)
+    } else {
+        format!("  chain select-{kind} {{ }}\n")
+    };
+
+    for set in ["external", "rejected", "dropped"] {
+        let _ = writeln!(text, "  set {set}-{kind} {{ type {key_type}; }}");
     }
-    shared
+    text
 }
 
 /// Returns a script that replaces the whole table by one without Services, in one transaction.
@@ -123,7 +128,8 @@ pub fn base(networks: &Networks) -> String {
     let (to, port) = (format!("{ip} daddr . meta l4proto . th dport"), "meta l4proto . th dport");
     let pods = networks.pod_match();
     let local = format!("{} {ip} daddr != @{ANNOUNCED}", networks.has_node_ports());
-    let shared = shared(networks, &to, port);
+    let shared = address_definitions(networks)
+        + &definitions(networks, "nodeports", port, "inet_proto . inet_service");
     let _ = write!(
         script,
         "table {ip} {TABLE} {{

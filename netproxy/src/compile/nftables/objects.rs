@@ -27,22 +27,27 @@ pub fn table_objects(frontends: &[Frontend], networks: &Networks) -> TableObject
 }
 
 /// Compiles only the rules that IPVS needs in addition to its virtual servers: source restrictions, other backends
-/// for clients inside the cluster if `externalTrafficPolicy` is `Local`, external IPs, and load balancers at this node's addresses.
+/// for clients inside the cluster if `externalTrafficPolicy` is `Local`, and everything for foreign addresses.
 pub fn ipvs_exceptions(frontends: &[Frontend], networks: &Networks) -> TableObjects {
     let mut objects = TableObjects::default();
+
     for frontend in frontends.iter().filter(|frontend| frontend.family == networks.family) {
         let mut compiler = Compiler { frontend, networks, objects: &mut objects };
-        if frontend.external_local && matches!(frontend.anywhere, Backends::To(_)) && frontend.has_outside() {
-            compiler.map_external(&[]);
+        let node_port = frontend.port.node_port;
+        let has_virtual_servers = node_port.is_some() || !frontend.announced.is_empty();
+
+        if frontend.external_local && matches!(frontend.anywhere, Backends::To(_)) && has_virtual_servers {
+            let chain = compiler.external_chain("inside", &[]);
+            compiler.map_to(&chain, &frontend.announced, node_port);
         }
-        if let (Some(_), Backends::To(backends)) = (frontend.shared().next(), &frontend.outside) {
-            let chain = compiler.external_chain("hosted", backends);
-            for address in frontend.shared() {
-                compiler.verdict("service-ips", compiler.key(address), format!("goto {chain}"));
-            }
-        }
+
+        let foreign: Vec<IpAddr> = frontend.foreign().collect();
+        compiler.outside(&foreign, None);
         compiler.guard();
     }
+
+    // The ledger of IPVS counts the users of these.
+    objects.elements.retain(|element| element.set != LOOPS);
     objects
 }
 
@@ -64,7 +69,8 @@ impl Compiler<'_> {
             self.objects.elements.insert(Element::of(ANNOUNCED, &[Field::Address(*address)]));
         }
         self.inside();
-        self.outside();
+        self.outside(&self.frontend.external, self.frontend.port.node_port);
+        self.guard();
     }
 
     fn inside(&mut self) {
@@ -90,11 +96,12 @@ impl Compiler<'_> {
         }
     }
 
-    fn outside(&mut self) {
-        if !self.frontend.has_outside() {
+    fn outside(&mut self, addresses: &[IpAddr], node_port: Option<u16>) {
+        let entries = self.entries(addresses, node_port);
+        if entries.is_empty() {
             return;
         }
-        let entries = self.entries(&self.frontend.external, self.frontend.port.node_port);
+
         match &self.frontend.outside {
             Backends::To(backends)
                 if self.fits_slots(&entries, backends) && !self.frontend.external_local =>
@@ -102,16 +109,19 @@ impl Compiler<'_> {
                 self.add_to("external", &entries);
                 self.fill_slots(&entries, backends);
             }
-            Backends::To(backends) => self.map_external(backends),
+            Backends::To(backends) => {
+                let chain = self.external_chain("external", backends);
+                self.map_to(&chain, addresses, node_port);
+            }
             Backends::Reject => self.add_to("rejected", &entries),
             Backends::Drop => {
                 // Packets from clients inside the cluster get another destination here. The rule that drops packets
                 // only matches those whose destination is unchanged.
-                self.map_external(&[]);
+                let chain = self.external_chain("external", &[]);
+                self.map_to(&chain, addresses, node_port);
                 self.add_to("dropped", &entries);
             }
         }
-        self.guard();
     }
 
     fn entries(&self, addresses: &[IpAddr], node_port: Option<u16>) -> Vec<Entry> {
@@ -140,15 +150,18 @@ impl Compiler<'_> {
             .extend(backends.iter().map(|backend| Element::of(LOOPS, &[Field::Address(backend.ip()); 2])));
     }
 
-    /// Maps all external addresses and the node port to a chain with these backends.
-    fn map_external(&mut self, backends: &[SocketAddr]) {
-        let (frontend, verdict) =
-            (self.frontend, format!("goto {}", self.external_chain("external", backends)));
-        for address in &frontend.external {
+    /// Sends the packets for these addresses and this node port to a chain.
+    fn map_to(&mut self, chain: &str, addresses: &[IpAddr], node_port: Option<u16>) {
+        let verdict = format!("goto {chain}");
+        for address in addresses {
             self.verdict("service-ips", self.key(*address), verdict.clone());
         }
-        if let Some(port) = frontend.port.node_port {
-            self.verdict("service-nodeports", format!("{} . {port}", frontend.port.protocol.name()), verdict);
+        if let Some(port) = node_port {
+            self.verdict(
+                "service-nodeports",
+                format!("{} . {port}", self.frontend.port.protocol.name()),
+                verdict,
+            );
         }
     }
 

@@ -7,7 +7,7 @@ use super::*;
 use crate::model::{Backends, Family, Frontend, Port};
 
 /// Parses a Service: `web` or `dns` (TCP or UDP port 80 of 10.96.0.7), then the last octets of its backends, `reject`
-/// or `drop`, then flags: `x` for an external address, `n` for a node port, `l` for `externalTrafficPolicy: Local`, and
+/// or `drop`, then flags: `x` for an address of the pool, `n` for a node port, `l` for `externalTrafficPolicy: Local`, and
 /// `s` for client affinity. An empty text is a missing Service.
 fn frontends(text: &str) -> Vec<Frontend> {
     let mut text = text.split(' ').filter(|word| !word.is_empty());
@@ -19,6 +19,7 @@ fn frontends(text: &str) -> Vec<Frontend> {
     };
     let flags: Vec<&str> = text.collect();
     let protocol = if name == "dns" { Protocol::Udp } else { Protocol::Tcp };
+    let announced: Vec<IpAddr> = flags.contains(&"x").then(|| address("203.0.113.9")).into_iter().collect();
     vec![Frontend {
         service: id(name),
         port: Port {
@@ -29,10 +30,8 @@ fn frontends(text: &str) -> Vec<Frontend> {
         },
         family: Family::V4,
         cluster: vec![address("10.96.0.7")],
-        external: flags.contains(&"x").then(|| address("203.0.113.9")).into_iter().collect(),
-        hosted: None,
-        external_ips: Vec::new(),
-        announced: Vec::new(),
+        external: announced.clone(),
+        announced,
         guard: None,
         affinity: flags.contains(&"s").then_some(Duration::from_secs(60)),
         internal: to.clone(),
