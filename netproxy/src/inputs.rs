@@ -12,7 +12,8 @@ use runtime::Key;
 use runtime::panics::{self, Quarantine};
 
 use crate::dns::{self, Resolver, Zone};
-use crate::model::{self, Budgets, Exposure, Frontend, ServiceId, State};
+use crate::model::{self, Budgets, Exposure, Frontend, LocalHost, ServiceId, State};
+use crate::node_addresses::NodeAddresses;
 
 /// The name of the proxy in the count of panics.
 pub const COMPONENT: &str = "service-proxy";
@@ -108,6 +109,16 @@ impl Inputs {
             self.state.zone = zone;
             self.mark_all_changed();
         }
+    }
+
+    /// Follows the addresses of all nodes.
+    pub fn set_node_addresses(&mut self, key: &Key, node: Option<&NodeAddresses>) {
+        let addresses = node.map(NodeAddresses::all).unwrap_or_default();
+        self.changed.extend(self.state.set_node_addresses(&key.name, addresses));
+    }
+
+    pub fn set_local_host(&mut self, host: LocalHost) {
+        self.changed.extend(self.state.set_local_host(host));
     }
 
     pub fn exposure(&self, id: &ServiceId) -> Exposure {

@@ -3,7 +3,7 @@
 //!
 //! A change of a Service passes through these modules:
 //!
-//! 1. `watches` follows the API, and `inputs` collects the objects.
+//! 1. `watches` follows the API and the host, and `inputs` collects the objects.
 //! 2. `model` computes the frontends and backends of each Service, and `diff` finds the Services that changed.
 //! 3. `compile` translates them into IPVS or nftables objects.
 //! 4. `plane` sends the difference through `kernel`.
@@ -36,9 +36,11 @@ pub mod host;
 mod inputs;
 pub mod kernel;
 pub mod listen;
+mod local_host;
 mod metrics;
 mod mode;
 pub mod model;
+mod node_addresses;
 pub mod plane;
 pub mod policy;
 pub mod routes;

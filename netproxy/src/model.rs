@@ -6,9 +6,11 @@
 //! Upstream: `pkg/proxy`.
 
 mod budget;
+mod hosts;
 mod input;
 mod limits;
 mod openings;
+mod ports;
 mod range;
 mod state;
 
@@ -16,6 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 pub use budget::Budgets;
+pub use hosts::{KONTIKI_PORTS, LocalHost, Reservations, SSH_PORT, WIREGUARD_PORT};
 pub use input::{BALANCER_CONDITION, Endpoint, Hints, INGRESS_NAMESPACE, Slice, protocol, service, slice};
 pub use limits::{limited, weight_of_slice};
 pub use openings::{BALANCER_ADDRESSES, BalancerAddress, OpenRanges, Openings};
@@ -28,6 +31,13 @@ pub use state::{Exposure, State};
 pub struct ServiceId {
     pub namespace: String,
     pub name: String,
+}
+
+impl ServiceId {
+    /// Whether the endpoints of this Service are the API servers.
+    fn is_of_api(&self) -> bool {
+        self.namespace == "default" && self.name == "kubernetes"
+    }
 }
 
 /// The transport protocol of a Service port.

@@ -29,7 +29,9 @@ use crate::inputs::{COMPONENT, Inputs};
 use crate::kernel::{self, Ipvs};
 use crate::metrics::Metrics;
 use crate::mode::{self, Choice, ProxyMode};
-use crate::model::{Backends, Family, Frontend, Openings, Port, Protocol, Range, ServiceId, State};
+use crate::model::{
+    Backends, Family, Frontend, Openings, Port, Protocol, Range, Reservations, ServiceId, State,
+};
 use crate::plane::{IpvsPlane, NftablesPlane};
 use crate::watches::Changes;
 
@@ -45,6 +47,8 @@ pub struct Options {
     pub addresses: Vec<IpAddr>,
     /// Where node ports and the ports of load balancers open.
     pub openings: Openings,
+    /// What no Service may take, besides the addresses and ports that the proxy finds itself.
+    pub reservations: Reservations,
     /// The address and port that this node's DNS resolver listens on.
     pub dns_listen: SocketAddr,
     /// The cluster's DNS address, which is in the resolv.conf of pods. `None` leaves DNS to another program.
@@ -113,6 +117,7 @@ fn empty_state(options: &Options) -> State {
     let mut state = State::default();
     state.addresses.clone_from(&options.addresses);
     state.openings.clone_from(&options.openings);
+    state.set_reservations(options.reservations.clone());
     dns_frontends(options).iter().for_each(|frontend| state.reserve(frontend));
     state
 }

@@ -4,6 +4,9 @@
 
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::io;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -14,11 +17,16 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use crate::inputs::{COMPONENT, Inputs};
+use crate::local_host::LocalHostWatch;
+use crate::model::LocalHost;
+use crate::node_addresses::NodeAddresses;
 
 /// Maximum number of changes that wait to be applied. Beyond it, the watches pause.
 const CHANGES_MAX: usize = 1024;
 /// Number of changes that are read between two changes of the kernel.
 const READ_MAX: usize = 16 * CHANGES_MAX;
+/// Pause after the addresses of the host could not be read.
+const RETRY: Duration = Duration::from_secs(1);
 
 /// The watched resources. Each row names the resource, the field selector (empty selects all objects) and the function
 /// that updates the inputs with one object, or with `None` if the object was deleted.
@@ -27,6 +35,8 @@ fn table(node: &str) -> Vec<Row> {
         row::<Service>("", Inputs::set_service),
         row::<EndpointSlice>("", Inputs::set_slice),
         row::<Node>(&format!("metadata.name={node}"), Inputs::set_node),
+        row::<NodeAddresses>("", Inputs::set_node_addresses),
+        Box::new(|_, sender| Box::pin(follow_host(sender))),
     ]
 }
 
@@ -71,6 +81,8 @@ fn row<K: Object>(fields: &str, update: Update<K>) -> Row {
 enum Change {
     /// An object was created, changed or deleted; the function updates the inputs.
     Object((TypeId, Key), Box<dyn FnOnce(&mut Inputs) + Send>),
+    /// The addresses or the SSH ports of this host have changed.
+    Host(LocalHost),
     /// The watch has delivered all existing objects for the first time.
     Listed,
     /// The watch has ended with a panic, so the proxy must start again.
@@ -134,6 +146,7 @@ impl Changes {
     fn apply(&mut self, change: Change, inputs: &mut Inputs) {
         match change {
             Change::Object(_, update) => update(inputs),
+            Change::Host(host) => inputs.set_local_host(host),
             Change::Panicked => panic!("a watch of the proxy has ended"),
             Change::Listed => self.unlisted -= 1,
         }
@@ -175,6 +188,35 @@ async fn follow<K: Object>(mut watch: Watch<K>, update: Update<K>, sender: mpsc:
                 return;
             }
         }
+    }
+}
+
+/// Sends the facts about this host until the receiver is dropped. The proxy changes no rule before it has the first ones.
+async fn follow_host(sender: mpsc::Sender<Change>) {
+    let mut listed = Some(Change::Listed);
+
+    loop {
+        let Err(error) = tokio::select! {
+            () = sender.closed() => return,
+            failed = send_host_changes(&sender, &mut listed) => failed,
+        };
+        tracing::warn!(%error, "cannot read the addresses of this host, retrying");
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn send_host_changes(
+    sender: &mpsc::Sender<Change>,
+    listed: &mut Option<Change>,
+) -> io::Result<Infallible> {
+    let mut watch = LocalHostWatch::open()?;
+
+    loop {
+        for change in [Change::Host(watch.host().clone())].into_iter().chain(listed.take()) {
+            // The caller notices that the proxy has ended.
+            let _ = sender.send(change).await;
+        }
+        watch.changed().await?;
     }
 }
 

@@ -123,7 +123,8 @@ impl Server {
             listener: peer_listener,
             join,
         };
-        let node = if self.no_agent { None } else { Some(self.node(&addresses)?) };
+        let node =
+            if self.no_agent { None } else { Some(self.node(&addresses, [port, peers.address.port()])?) };
         if let Some(node) = &node {
             own_runtime::refresh(&node.runtime_endpoint, node.cni_conf_dir.is_some());
         }
@@ -193,7 +194,7 @@ impl Server {
         self.tls_san.iter().cloned().chain(addresses.map(|address| address.to_string()))
     }
 
-    fn node(&self, addresses: &Addresses) -> Result<Node, Failure> {
+    fn node(&self, addresses: &Addresses, ports: [u16; 2]) -> Result<Node, Failure> {
         if addresses.advertise.is_loopback() {
             tracing::warn!(
                 address = %addresses.advertise,
@@ -217,6 +218,8 @@ impl Server {
         }
         let mut node = self.worker.node(name, addresses.node, &self.runtime_endpoint, self.proxy_mode);
         node.profile.addressing.server = addresses.inner.map(|inner| (addresses.advertise, inner));
+        node.profile.addressing.server_ports = ports.into();
+        node.profile.addressing.vip = self.vip;
         Ok(node)
     }
 }

@@ -7,7 +7,9 @@ use kontiki_cluster::annotation;
 use kontiki_cluster::config::address::Host;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::worker::TunnelMode;
-use netproxy::model::{BALANCER_ADDRESSES, OpenRanges, Openings, Range};
+use netproxy::model::{
+    BALANCER_ADDRESSES, OpenRanges, Openings, Protocol, Range, Reservations, WIREGUARD_PORT,
+};
 
 /// The settings of a node that concern its addresses.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +20,10 @@ pub struct Addressing {
     pub node_ports: Vec<NodePortAddresses>,
     /// The advertised address of the server on this host if the host does not have it, and one at which that server listens.
     pub server: Option<(IpAddr, IpAddr)>,
+    /// The ports of the API and of replication, if this host has a server.
+    pub server_ports: Vec<u16>,
+    /// The address of `--vip`.
+    pub vip: Option<IpAddr>,
     /// When a node without a server opens a tunnel.
     pub tunnel: TunnelMode,
 }
@@ -39,6 +45,26 @@ impl Addressing {
             NodePortAddresses::Primary => node.iter().map(single).collect(),
             NodePortAddresses::Within(range) => vec![*range],
         }))
+    }
+
+    /// What the proxy of a node keeps from Services.
+    pub(super) fn reservations(&self, cluster: &ClusterSettings) -> Reservations {
+        let mut ports: Vec<_> = self.server_ports.iter().map(|port| (Protocol::Tcp, *port)).collect();
+        if cluster.pod_encryption {
+            ports.push((Protocol::Udp, WIREGUARD_PORT));
+        }
+
+        Reservations {
+            ports,
+            addresses: self.vip.into_iter().collect(),
+            service_ranges: cluster
+                .service_cidr
+                .texts()
+                .iter()
+                .filter_map(|text| Range::parse(text))
+                .collect(),
+            pod_ranges: Vec::new(),
+        }
     }
 
     /// Where the proxy of a node with these addresses opens ports.

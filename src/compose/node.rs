@@ -19,6 +19,7 @@ use kontiki_cluster::config::features::{Feature, Features};
 use kontiki_cluster::node::{AGENT_PORT, DNS_PORT, is_ready, unready_message};
 use kontiki_cluster::renewal::{NodeServing, server_tls};
 use kontiki_cluster::skew::VERSION;
+use netproxy::model::{Range, Reservations};
 use runtime::panics::restarting;
 use runtime::{Event, Resource, Source, Watch};
 use tokio::sync::{mpsc, watch};
@@ -121,6 +122,17 @@ pub struct Node {
 }
 
 impl Node {
+    fn reservations(&self, cluster: &ClusterSettings) -> Reservations {
+        let mut reservations = self.profile.addressing.reservations(cluster);
+
+        // Another CNI plugin may take the addresses of pods from a network that also has load balancers.
+        if self.cni_conf_dir.is_some() {
+            reservations.pod_ranges =
+                cluster.cluster_cidr.texts().iter().filter_map(|text| Range::parse(text)).collect();
+        }
+        reservations
+    }
+
     /// The names for the certificate of the node agent: that of the node, its address, and its external addresses.
     pub(super) fn names(&self) -> Vec<String> {
         // A cloud provider lists the addresses of the node, and the cluster signs only listed ones.
@@ -241,6 +253,7 @@ pub(super) fn spawn(
         return Ok(shutdown);
     }
     let options = netproxy::Options {
+        reservations: node.reservations(cluster),
         node: node.name,
         addresses,
         openings,

@@ -148,6 +148,7 @@ pub async fn proxy(api: Connection, wanted: Proxy) -> Result<(), Failure> {
     let addresses = network::addresses(wanted.address, wanted.ipv6, cluster)?;
     let options = netproxy::Options {
         openings: wanted.addressing.openings(&addresses, cluster),
+        reservations: wanted.addressing.reservations(cluster),
         addresses,
         dns_listen: SocketAddr::new(wanted.address, DNS_PORT),
         dns_address: wanted.has_dns.then_some(cluster.cluster_dns),

@@ -9,7 +9,7 @@ use runtime::Key;
 
 use super::pool::Pool;
 use super::sharing;
-use crate::model::{BALANCER_CONDITION, Family, INGRESS_NAMESPACE};
+use crate::model::{BALANCER_CONDITION, Family, INGRESS_NAMESPACE, KONTIKI_PORTS, SSH_PORT, WIREGUARD_PORT};
 use crate::views::{Node, Object, items, port, text};
 
 /// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
@@ -18,8 +18,6 @@ const CLASS: &str = "kontiki.local/load-balancer";
 const NODES_MAX: usize = 16;
 /// Highest number of Services at one address. Each is compared with all others.
 const HOLDERS_MAX: usize = 16;
-/// The ports of a node that a Service must not take away: SSH and those of Kontiki.
-const RESERVED: [u16; 8] = [22, 6443, 6444, 8472, 10_053, 10_250, 10_256, 51_820];
 const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 const POOL_ADVICE: &str =
     "use another port, or set aside addresses in the ConfigMap kube-system/load-balancer";
@@ -155,7 +153,8 @@ impl<'a> Allocations<'a> {
             .filter_map(|entry| Some((family, text(&entry["protocol"]).to_owned(), port(&entry["port"])?)))
             .collect();
         for wanted @ (_, _, number) in &ports {
-            if RESERVED.contains(number)
+            if [SSH_PORT, WIREGUARD_PORT].contains(number)
+                || KONTIKI_PORTS.iter().any(|(_, port)| port == number)
                 || self.inputs.server_ports.contains(number)
                 || NODE_PORTS.contains(number)
             {

@@ -26,6 +26,8 @@ const FLAGS: u16 = 8;
 const NO_DUPLICATE_DETECTION: u32 = 2;
 /// The address has no time limit.
 const PERMANENT: u32 = 0x80;
+/// The host does not choose the address as its source address.
+const DEPRECATED: u32 = 0x20;
 const UP: u32 = 1;
 const NO_ARP: u32 = 0x80;
 const CREATE: u16 = 0x400;
@@ -41,6 +43,28 @@ const GROUPS: [u32; 2] = [5, 9];
 /// The index of a network device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Device(pub(crate) u32);
+
+/// An address of a device.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Assignment {
+    pub device: Device,
+    pub address: IpAddr,
+    pub prefix_bits: u8,
+    pub is_permanent: bool,
+    pub is_deprecated: bool,
+}
+
+impl Assignment {
+    /// Whether its network has no other address.
+    pub(crate) fn is_single(&self) -> bool {
+        self.prefix_bits == if self.address.is_ipv4() { 32 } else { 128 }
+    }
+
+    /// Whether it is what [`lend`] assigns.
+    pub(crate) fn is_lent(&self) -> bool {
+        self.is_single() && self.is_deprecated && !self.is_permanent
+    }
+}
 
 /// Returns the dummy device `name`, and creates it if it does not exist.
 ///
@@ -89,9 +113,7 @@ pub(crate) fn remove(device: Device, address: IpAddr) -> Request {
 
 /// Lists all addresses of this network namespace.
 pub(crate) fn list(route: &mut Netlink) -> io::Result<Vec<(Device, IpAddr)>> {
-    let answers =
-        route.query(&Request { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] }, true)?;
-    Ok(answers.iter().filter_map(|answer| decode(answer)).collect())
+    Ok(assignments(route)?.iter().map(|own| (own.device, own.address)).collect())
 }
 
 /// Lists the addresses of one device. Since Linux 4.20, the kernel skips those of the others, such as of all Services.
@@ -115,13 +137,35 @@ pub(crate) fn is_permanent(
     address: IpAddr,
     ignored: Option<Device>,
 ) -> io::Result<bool> {
+    let all = assignments(route)?;
+    Ok(all.iter().any(|own| own.address == address && own.is_permanent && Some(own.device) != ignored))
+}
+
+/// Lists all addresses of this network namespace with their properties.
+pub(crate) fn assignments(route: &mut Netlink) -> io::Result<Vec<Assignment>> {
     let request = Request { kind: GET_ADDRESS, flags: 0, body: vec![0; ADDRESS_HEADER] };
     let answers = route.query(&request, true)?;
-    let mut found = answers.iter().filter(|answer| {
-        decode(answer).is_some_and(|(device, own)| own == address && Some(device) != ignored)
-    });
-    Ok(found
-        .any(|answer| number(&answer[ADDRESS_HEADER..], FLAGS).is_some_and(|flags| flags & PERMANENT != 0)))
+    Ok(answers.iter().filter_map(|answer| decode_assignment(answer)).collect())
+}
+
+pub(crate) fn is_link_local(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    }
+}
+
+fn decode_assignment(message: &[u8]) -> Option<Assignment> {
+    let (device, address) = decode(message)?;
+    let flags = number(&message[ADDRESS_HEADER..], FLAGS).unwrap_or_default();
+
+    Some(Assignment {
+        device,
+        address,
+        prefix_bits: message[1],
+        is_permanent: flags & PERMANENT != 0,
+        is_deprecated: flags & DEPRECATED != 0,
+    })
 }
 
 fn decode(message: &[u8]) -> Option<(Device, IpAddr)> {
@@ -185,7 +229,7 @@ impl Watch {
     ///
     /// # Errors
     /// The kernel rejected the subscription.
-    pub fn open(ignored: Device) -> io::Result<Self> {
+    pub fn open(ignored: Option<Device>) -> io::Result<Self> {
         let mut socket = TokioSocket::new(NETLINK_ROUTE)?;
         socket.socket_mut().bind(&SocketAddr::new(0, 0))?;
         for group in GROUPS {
@@ -210,7 +254,7 @@ impl Watch {
 /// Tells the messages that can change the node's own addresses from the others. A lent address is announced again with each
 /// renewal, several times a second, and the reaction to a change reads the addresses of all Services.
 struct Filter {
-    ignored: Device,
+    ignored: Option<Device>,
     /// The addresses that messages have announced on other devices.
     known: BTreeSet<(IpAddr, Device)>,
 }
@@ -230,8 +274,10 @@ impl Filter {
 
     fn is_news(&mut self, kind: u16, body: &[u8]) -> bool {
         match decode(body) {
+            // The device of each pod gets such an address.
+            Some((_, address)) if is_link_local(address) => false,
             // An address is not the node's own while a Service has it.
-            Some((device, address)) if device == self.ignored => {
+            Some((device, address)) if Some(device) == self.ignored => {
                 self.known.iter().any(|(known, _)| *known == address)
             }
             Some((device, address)) if kind == NEW_ADDRESS => self.known.insert((address, device)),
@@ -259,12 +305,13 @@ mod tests {
     #[test]
     fn the_renewal_of_an_address_is_no_change() {
         let (card, dummy) = (Device(2), Device(7));
-        let mut filter = Filter { ignored: dummy, known: BTreeSet::new() };
+        let mut filter = Filter { ignored: Some(dummy), known: BTreeSet::new() };
         let [held, cluster] = [[192, 0, 2, 240], [10, 96, 0, 7]].map(IpAddr::from);
         let story = [
             (lend(card, held, 1), true),
             (lend(card, held, 1), false),
             (add(dummy, cluster), false),
+            (add(Device(9), "fe80::1".parse().unwrap()), false),
             (add(dummy, held), true),
             (remove(card, held), true),
             (remove(dummy, held), false),

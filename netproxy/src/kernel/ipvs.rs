@@ -14,7 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use netlink_sys::protocols::{NETLINK_GENERIC, NETLINK_ROUTE};
 
-use super::addresses::{self, Device};
+use super::addresses::{self, Device, is_link_local};
 use super::netlink::{Netlink, Request};
 use super::settings;
 use super::tables::{ELEMENTS_MAX, Tables};
@@ -255,11 +255,4 @@ fn check(
         }
     }
     Ok(())
-}
-
-fn is_link_local(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local(),
-    }
 }

@@ -97,8 +97,7 @@ impl Openings {
 
     /// Lets pods reach the server on their own host directly. Many NAT devices do not send packets back to their sender.
     pub(super) fn shorten(&self, slice: &mut Slice) {
-        let is_of_servers = slice.service.namespace == "default" && slice.service.name == "kubernetes";
-        let Some((advertised, own)) = self.server.filter(|_| is_of_servers) else { return };
+        let Some((advertised, own)) = self.server.filter(|_| slice.service.is_of_api()) else { return };
         for endpoint in slice.endpoints.iter_mut().filter(|endpoint| endpoint.address.ip() == advertised) {
             endpoint.address.set_ip(own);
         }

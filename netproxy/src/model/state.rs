@@ -2,11 +2,15 @@
 //!
 //! Upstream: `pkg/proxy`.
 
+mod conflicts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::budget::Budgets;
+use super::hosts::Hosts;
 use super::limits::{affinity, backends_max, limit_addresses, weight};
+use super::ports::PortIndex;
 use super::{
     Backends, Endpoint, Family, Frontend, Guard, Hints, Openings, Port, Protocol, Service, ServiceId, Slice,
 };
@@ -42,6 +46,8 @@ pub struct State {
     backend_counts: BTreeMap<ServiceId, usize>,
     /// The API lets several Services have the same external address and port. The first one gets the packets.
     claims: BTreeMap<Socket, Vec<(Claim, ServiceId)>>,
+    hosts: Hosts,
+    ports: PortIndex,
 }
 
 /// What load balancers need to know about a Service.
@@ -106,6 +112,8 @@ impl State {
             all.push((claim, id.clone()));
             all.sort();
         }
+        changed.extend(self.ports.rivals(&service));
+        self.ports.add(&service);
         self.services.insert(id, service);
     }
 
@@ -119,6 +127,8 @@ impl State {
                 None => drop(self.claims.remove(&socket)),
             }
         }
+        self.ports.remove(&service);
+        changed.extend(self.ports.rivals(&service));
         self.left_out.insert(id, service);
     }
 
@@ -137,18 +147,26 @@ impl State {
             pods.into_iter().for_each(|(node, _)| *nodes.entry(node.clone()).or_default() += 1);
             nodes
         });
-        Exposure { announced: announced(service), nodes, health_port: service.health_port }
+        Exposure { announced: self.announced(service), nodes, health_port: service.health_port }
     }
 
     /// Adds or replaces an EndpointSlice. Returns the Services whose frontends may have changed.
     pub fn set_slice(&mut self, mut slice: Slice) -> BTreeSet<ServiceId> {
+        let mut changed = BTreeSet::new();
+        if slice.service.is_of_api() {
+            let added = self.hosts.add_servers(slice.endpoints.iter().map(|endpoint| endpoint.address));
+            changed = self.services_at(added);
+        }
+
         self.openings.shorten(&mut slice);
         let service = slice.service.clone();
         let count = self.backend_counts.entry(service.clone()).or_default();
         *count += slice.endpoints.len();
         let before = self.slices.entry(service.clone()).or_default().insert(slice.name.clone(), slice);
         *count -= before.map_or(0, |slice| slice.endpoints.len());
-        self.weigh(&service)
+
+        changed.append(&mut self.weigh(&service));
+        changed
     }
 
     /// Removes an EndpointSlice. Returns the Services whose frontends may have changed.
@@ -184,7 +202,7 @@ impl State {
         frontends
     }
 
-    /// Says which parts of a Service are beyond the limits.
+    /// Says which parts of a Service are beyond the limits, or are left to the hosts.
     pub fn omissions(&self, id: &ServiceId) -> Vec<String> {
         const LEFT_OUT: &str = "the Service is not served, because the Services of its namespace together have too many \
                                 addresses, ports and backends; use fewer, or another namespace";
@@ -201,7 +219,7 @@ impl State {
             self.by_port(id).values().any(|endpoints| endpoints.len() > backends).then(|| {
                 format!("only {backends} backends of each port are used; use fewer addresses or ports")
             });
-        addresses.into_iter().chain(backends).collect()
+        addresses.into_iter().chain(backends).chain(self.first_conflict(service)).collect()
     }
 
     fn by_port(&self, id: &ServiceId) -> BTreeMap<(&str, Protocol, Family), Vec<&Endpoint>> {
@@ -222,13 +240,8 @@ impl State {
         endpoints: &[&Endpoint],
         node: &str,
     ) -> Option<Frontend> {
-        let owned = |addresses: &[IpAddr], wanted: &[Claim]| -> Vec<IpAddr> {
-            let owns = |address: &IpAddr| {
-                let (claim, owner) = &self.claims[&(*address, port.protocol, port.port)][0];
-                Family::of(*address) == family && wanted.contains(claim) && *owner == service.id
-            };
-            addresses.iter().copied().filter(owns).collect()
-        };
+        let owned =
+            |addresses: &[IpAddr], wanted: &[Claim]| self.owned(service, (port, family), addresses, wanted);
         service.cluster.iter().find(|address| Family::of(**address) == family)?;
         let (all, local) = self.backends(service, (port, family), endpoints, node);
         let chosen = |only_local: bool| match (only_local, all.is_empty(), local.is_empty()) {
@@ -237,13 +250,23 @@ impl State {
             (true, false, true) => Backends::Drop,
             (true, false, false) => Backends::To(local.clone()),
         };
+
+        let mut external = owned(&service.external, &[Claim::Balancer, Claim::External]);
+        // A rule that rejects would close the port for a program on the host. Without such a program, the host itself rejects.
+        if all.is_empty() {
+            external.retain(|address| !self.hosts.is_in_use(*address));
+        }
+
+        let node_port =
+            port.node_port.filter(|number| !service.is_ingress && !self.hosts.needs(port.protocol, *number));
+
         Some(Frontend {
             service: service.id.clone(),
-            port: Port { node_port: port.node_port.filter(|_| !service.is_ingress), ..port.clone() },
+            port: Port { node_port, ..port.clone() },
             family,
             cluster: owned(&service.cluster, &[Claim::Cluster]),
-            external: owned(&service.external, &[Claim::Balancer, Claim::External]),
-            announced: owned(&announced(service), &[Claim::Balancer]),
+            external,
+            announced: owned(&self.announced(service), &[Claim::Balancer]),
             guard: guard(service, owned(&service.balancer, &[Claim::Balancer]), family),
             affinity: affinity(service),
             internal: chosen(service.internal_local),
@@ -251,6 +274,26 @@ impl State {
             anywhere: chosen(false),
             external_local: service.external_local,
         })
+    }
+
+    /// Returns those of `addresses` at which the Service gets the packets for a port, by one of the `wanted` claims.
+    fn owned(
+        &self,
+        service: &Service,
+        (port, family): (&Port, Family),
+        addresses: &[IpAddr],
+        wanted: &[Claim],
+    ) -> Vec<IpAddr> {
+        let owns = |address: &IpAddr| {
+            let (claim, owner) = &self.claims[&(*address, port.protocol, port.port)][0];
+            let conflict = match claim {
+                Claim::Fixed | Claim::Cluster => self.hosts.cluster_ip_conflict(*address),
+                Claim::Balancer | Claim::External => self.external_conflict(*address, port),
+            };
+            wanted.contains(claim) && *owner == service.id && conflict.is_none()
+        };
+
+        addresses.iter().copied().filter(|address| Family::of(*address) == family).filter(owns).collect()
     }
 
     /// Returns the backends for the traffic policies `Cluster` and `Local`.
@@ -275,12 +318,6 @@ impl State {
         };
         (limited(near.as_deref().unwrap_or(endpoints)), limited(&local))
     }
-}
-
-/// The addresses of a Service that are from the pool of the built-in load balancer.
-fn announced(service: &Service) -> Vec<IpAddr> {
-    let addresses = if service.is_announced { service.balancer.as_slice() } else { &[] };
-    addresses.iter().copied().filter(|address| !service.hosted.contains(address)).collect()
 }
 
 fn claims(service: &Service) -> Vec<(Socket, Claim)> {

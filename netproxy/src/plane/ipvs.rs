@@ -42,7 +42,7 @@ impl IpvsPlane {
     /// The kernel does not support IPVS, or rejected a command.
     pub fn open(networks: Vec<Networks>) -> io::Result<Self> {
         let kernel = Ipvs::open()?;
-        let watch = Watch::open(kernel.device())?;
+        let watch = Watch::open(Some(kernel.device()))?;
         Ok(Self {
             kernel,
             watch,
@@ -88,7 +88,7 @@ impl IpvsPlane {
         let device = self.kernel.device();
         let restored = self.kernel.restore();
         if device != self.kernel.device() {
-            self.watch = Watch::open(self.kernel.device())?;
+            self.watch = Watch::open(Some(self.kernel.device()))?;
             self.node_changed = true;
         }
         restored

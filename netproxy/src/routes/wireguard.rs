@@ -19,7 +19,7 @@ use crate::model::Range;
 /// The name of the device.
 pub(crate) const DEVICE: &str = "kontiki-wg";
 /// The UDP port that nodes receive packets on.
-const PORT: u16 = 51_820;
+const PORT: u16 = crate::model::WIREGUARD_PORT;
 /// The bytes that the device adds to a packet: WireGuard, UDP and IPv6.
 const OVERHEAD: u32 = 80;
 /// The length of a key in base64.

@@ -89,6 +89,7 @@ fn start() -> Rig<impl Fn(&str, Option<Service>)> {
         node: "a".into(),
         addresses: vec![[10, 0, 0, 1].into()],
         openings: Openings::default(),
+        reservations: Default::default(),
         dns_listen: ([127, 0, 0, 1], 0).into(),
         dns_address: None,
         has_services: true,
