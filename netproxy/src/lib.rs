@@ -37,6 +37,7 @@ mod inputs;
 pub mod kernel;
 pub mod listen;
 mod local_host;
+mod lockout;
 mod metrics;
 mod mode;
 pub mod model;
@@ -53,6 +54,7 @@ mod vip;
 mod watches;
 
 pub use foreign::ForeignPods;
+pub use lockout::end_lockout;
 pub use metrics::Metrics;
 pub use mode::ProxyMode;
 pub use run::{Options, run, usable};

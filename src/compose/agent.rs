@@ -46,6 +46,8 @@ impl Agent {
     /// # Errors
     /// The cluster refuses this node, or the data directory cannot be used.
     pub async fn start(config: AgentConfig) -> Result<Self, Failure> {
+        netproxy::end_lockout().await;
+
         let node = config.node;
         let worker =
             Worker::open(&config.data_dir, config.join, (&node.name, node.address), &config.cluster).await?;

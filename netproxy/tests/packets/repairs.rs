@@ -1,6 +1,6 @@
-//! Another program removes what the IPVS plane has put into the kernel.
+//! Another program removes what the IPVS plane has put into the kernel, or an earlier version has left too much there.
 
-use netproxy::compile::ipvs::{Command, ServerKey};
+use netproxy::compile::ipvs::{Command, ServerKey, SetElement};
 use netproxy::kernel::Ipvs;
 use netproxy::model::{Family, Protocol};
 
@@ -49,5 +49,46 @@ fn ipvs_objects_that_are_removed_come_back() {
         proxied.change_while_stopped("c");
         proxied.restart();
         assert_eq!(answers("c node"), ["c node"; 2], "after a reset without the device");
+    });
+}
+
+/// Version 0.4.0 assigned the address in the status of any load balancer to the dummy device, also that of the host.
+#[test]
+fn ipvs_objects_that_lock_a_host_out_go_without_the_api() {
+    let Some(net) = Net::new("lock", &["ip", "nft", "conntrack"]) else { return };
+    net.inside("node", || {
+        let mut proxied = match planes::ipvs() {
+            Ok(plane) => Proxied::new(&net, plane),
+            Err(error) => return net::skip(&format!("the kernel does not support IPVS: {error}")),
+        };
+        let assert_answer = |to, wanted| {
+            for family in FAMILIES {
+                assert_eq!(
+                    request(&net, Flow::Tcp, "client", net.destination(to, family), wanted),
+                    wanted,
+                    "{to}"
+                );
+            }
+        };
+
+        // The objects of this version stay.
+        proxied.set("ab announced");
+        planes::runtime().block_on(netproxy::end_lockout());
+        assert_answer("balancer", "ab node");
+
+        for (family, ip) in [(Family::V4, "ip"), (Family::V6, "ip6")] {
+            let own = net.address("node", family);
+            let commands = [Command::AddElement(SetElement::Service(own)), Command::AddAddress(own)];
+            Ipvs::open().unwrap().execute(&commands).unwrap();
+            net.on_node(
+                "nft",
+                &format!("flush chain {ip} kontiki services; delete set {ip} kontiki external-ips"),
+            );
+        }
+        assert_answer("node", "refused");
+
+        planes::runtime().block_on(netproxy::end_lockout());
+        assert_answer("node", "n kept");
+        assert_answer("cluster", "ab node");
     });
 }
