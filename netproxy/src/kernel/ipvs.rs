@@ -79,6 +79,12 @@ impl Ipvs {
         addresses::find_device(&mut route, DEVICE).map(|device| device.is_some())
     }
 
+    /// Lets IPVS remember an idle connection for as long as connection tracking does, on which nftables mode relies. By itself,
+    /// IPVS forgets it after 15 minutes, long before the first keepalive of TCP.
+    pub(crate) fn keep_idle_connections(&mut self) -> io::Result<()> {
+        self.family.raise_timeouts(&mut self.generic, settings::tracking_timeouts())
+    }
+
     /// Returns the number of bytes sent.
     pub fn sent_bytes(&self) -> u64 {
         self.generic.sent_bytes() + self.route.sent_bytes() + self.tables.sent_bytes()

@@ -1,4 +1,4 @@
-//! Kernel settings for forwarding, bridges, connection tracking and IPVS. The last two have the values of upstream's service
+//! Kernel settings for forwarding, bridges, connection tracking and IPVS. The last two have at least the values of upstream's service
 //! proxy; if the machine does not allow to change them, that is reported and otherwise ignored: Services work without them.
 //!
 //! Upstream: `pkg/proxy/conntrack`, `pkg/proxy/ipvs`.
@@ -17,8 +17,8 @@ const ENTRIES_PER_BUCKET: u64 = 4;
 
 const TABLE: &str = "proc/sys/net/netfilter/nf_conntrack_max";
 const BUCKETS: &str = "sys/module/nf_conntrack/parameters/hashsize";
-/// Seconds until an idle connection is forgotten. An application that does not close its side for a while must not lose
-/// the connection, so the second one is longer than the kernel's minute.
+/// The least seconds until an idle connection is forgotten; the kernel's own five days stay. An application that does not close
+/// its side for a while must not lose the connection, so the second one is longer than the kernel's minute.
 const TIMEOUTS: [(&str, u64); 2] = [
     ("proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established", 86_400),
     ("proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait", 3_600),
@@ -31,6 +31,11 @@ const CONNECTION_REUSE: &str = "proc/sys/net/ipv4/vs/conn_reuse_mode";
 pub fn tune_connection_tracking() {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     tune(Path::new("/"), cpus as u64);
+}
+
+/// The seconds for which connection tracking keeps an idle TCP connection: an open one, and one that one side has closed.
+pub(crate) fn tracking_timeouts() -> [u64; 2] {
+    TIMEOUTS.map(|(name, least)| current(Path::new("/"), name).unwrap_or(least).max(least))
 }
 
 /// Prepares IPVS for clients that reuse a port.
@@ -105,7 +110,7 @@ fn tune(root: &Path, cpus: u64) {
     report(BUCKETS, raise(root, BUCKETS, entries / ENTRIES_PER_BUCKET));
     report(LIBERAL, set(root, LIBERAL, 1));
     for (name, seconds) in TIMEOUTS {
-        report(name, set(root, name, seconds));
+        report(name, raise(root, name, seconds));
     }
 }
 
@@ -168,12 +173,13 @@ mod tests {
     #[test]
     fn the_table_grows_with_the_machine() {
         let fresh = [(TABLE, 65_536), (BUCKETS, 65_536), (TIMEOUTS[0].0, 432_000), (TIMEOUTS[1].0, 60)];
-        check("small", 2, &fresh, &[131_072, 65_536, 86_400, 3_600]);
-        check("medium", 16, &fresh, &[524_288, 131_072, 86_400, 3_600]);
-        check("large", 128, &fresh, &[1_048_576, 262_144, 86_400, 3_600]);
+        check("small", 2, &fresh, &[131_072, 65_536, 432_000, 3_600]);
+        check("medium", 16, &fresh, &[524_288, 131_072, 432_000, 3_600]);
+        check("large", 128, &fresh, &[1_048_576, 262_144, 432_000, 3_600]);
+        check("short", 2, &[(TIMEOUTS[0].0, 600)], &[86_400]);
         check("chosen", 2, &[(TABLE, 2_000_000), (BUCKETS, 500_000)], &[2_000_000, 500_000]);
         // Without the size of the table, the other settings are still changed.
-        check("restricted", 2, &fresh[2..], &[86_400, 3_600]);
+        check("restricted", 2, &fresh[2..], &[432_000, 3_600]);
     }
 
     #[test]

@@ -77,6 +77,7 @@ impl IpvsPlane {
     /// The kernel rejected a command.
     pub fn repair(&mut self) -> io::Result<bool> {
         self.next_audit = Instant::now() + AUDIT_INTERVAL;
+        self.kernel.keep_idle_connections()?;
         if self.kernel.is_whole()? {
             return Ok(false);
         }
@@ -176,6 +177,7 @@ impl Plane for IpvsPlane {
         if !self.kernel.has_device()? {
             self.restore()?;
         }
+        self.kernel.keep_idle_connections()?;
         self.node = self.kernel.node_addresses()?;
         self.node_port_services.clear();
         // An earlier run may have opened node ports at other addresses.

@@ -17,6 +17,8 @@ const PERSISTENT: u32 = 1;
 const OWN: u32 = 0x20;
 /// The forwarding method that rewrites the destination address.
 const MASQUERADING: u32 = 0;
+/// The kernel refuses a timeout whose ticks do not fit into 31 bits.
+const TIMEOUT_SECONDS_MAX: u32 = i32::MAX.unsigned_abs() / 1000;
 const AF_INET: u16 = 2;
 const AF_INET6: u16 = 10;
 
@@ -37,12 +39,16 @@ mod command {
     pub(super) const SET_DEST: u8 = 6;
     pub(super) const DEL_DEST: u8 = 7;
     pub(super) const GET_DEST: u8 = 8;
+    pub(super) const SET_CONFIG: u8 = 12;
+    pub(super) const GET_CONFIG: u8 = 13;
 }
 
 /// The top-level attributes of a message.
 mod top_level {
     pub(super) const SERVICE: u16 = 1;
     pub(super) const DEST: u16 = 2;
+    pub(super) const TIMEOUT_TCP: u16 = 4;
+    pub(super) const TIMEOUT_TCP_FIN: u16 = 5;
 }
 
 mod service {
@@ -122,6 +128,23 @@ impl Family {
         let answers = generic.query(&self.request(command::GET_DEST, 0, about), true)?;
         let family = if key.address.is_ipv4() { AF_INET } else { AF_INET6 };
         Ok(answers.iter().filter_map(|answer| backend(answer.get(4..)?, family)).collect())
+    }
+
+    /// Lets IPVS keep idle TCP connections for at least these seconds: open ones, and those that the backend has closed.
+    pub(super) fn raise_timeouts(self, generic: &mut Netlink, seconds: [u64; 2]) -> io::Result<()> {
+        let answers = generic.query(&self.request(command::GET_CONFIG, 0, Body::default()), false)?;
+        let present = answers.first().and_then(|answer| answer.get(4..)).unwrap_or_default();
+
+        let mut requests = Vec::new();
+        for (timeout, wanted) in [top_level::TIMEOUT_TCP, top_level::TIMEOUT_TCP_FIN].into_iter().zip(seconds)
+        {
+            let wanted = u32::try_from(wanted).unwrap_or(u32::MAX).min(TIMEOUT_SECONDS_MAX);
+            if number(present, timeout) < Some(wanted) {
+                requests.push(self.request(command::SET_CONFIG, 0, Body::default().number(timeout, wanted)));
+            }
+        }
+
+        generic.send_requests(&requests)?.into_iter().collect()
     }
 
     /// Executes commands for virtual servers and backends.
