@@ -150,6 +150,12 @@ pub struct Guard {
     pub sources: Vec<Range>,
 }
 
+impl Guard {
+    fn admits(&self, source: IpAddr) -> bool {
+        self.sources.iter().any(|range| range.contains(source))
+    }
+}
+
 /// One Service port in one address family, with everything that `compile` needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frontend {

@@ -40,9 +40,8 @@ pub enum NodePortAddresses {
 impl Addressing {
     /// The ranges with open ports on a node that has these addresses.
     pub(super) fn ranges(&self, node: &[IpAddr]) -> OpenRanges {
-        let single = |address: &IpAddr| Range::around(*address, if address.is_ipv4() { 32 } else { 128 });
         OpenRanges::new(self.node_ports.iter().flat_map(|given| match given {
-            NodePortAddresses::Primary => node.iter().map(single).collect(),
+            NodePortAddresses::Primary => node.iter().copied().map(Range::single).collect(),
             NodePortAddresses::Within(range) => vec![*range],
         }))
     }

@@ -22,6 +22,11 @@ impl Range {
         Self(cidr::around(address, bits))
     }
 
+    /// The range with only this address.
+    pub fn single(address: IpAddr) -> Self {
+        Self(IpNet::from(address))
+    }
+
     /// The first address. For a parsed range, it is the address as written.
     pub fn first(self) -> IpAddr {
         self.0.addr()

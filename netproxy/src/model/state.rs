@@ -12,7 +12,8 @@ use super::hosts::Hosts;
 use super::limits::{affinity, backends_max, limit_addresses, weight};
 use super::ports::PortIndex;
 use super::{
-    Backends, Endpoint, Family, Frontend, Guard, Hints, Openings, Port, Protocol, Service, ServiceId, Slice,
+    Backends, Endpoint, Family, Frontend, Guard, Hints, Openings, Port, Protocol, Range, Service, ServiceId,
+    Slice,
 };
 
 type Socket = (IpAddr, Protocol, u16);
@@ -260,14 +261,23 @@ impl State {
         let node_port =
             port.node_port.filter(|number| !service.is_ingress && !self.hosts.needs(port.protocol, *number));
 
+        let announced = owned(&self.announced(service), &[Claim::Balancer]);
+        let mut guard = guard(service, owned(&service.balancer, &[Claim::Balancer]), family);
+        // A host that has the destination address also sends from it.
+        if let Some(guard) = &mut guard
+            && self.addresses.iter().any(|own| guard.admits(*own))
+        {
+            guard.sources.extend(announced.iter().copied().map(Range::single));
+        }
+
         Some(Frontend {
             service: service.id.clone(),
             port: Port { node_port, ..port.clone() },
             family,
             cluster: owned(&service.cluster, &[Claim::Cluster]),
             external,
-            announced: owned(&self.announced(service), &[Claim::Balancer]),
-            guard: guard(service, owned(&service.balancer, &[Claim::Balancer]), family),
+            announced,
+            guard,
             affinity: affinity(service),
             internal: chosen(service.internal_local),
             outside: chosen(service.external_local),

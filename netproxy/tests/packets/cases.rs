@@ -72,6 +72,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("abc announced external-local", "client", "balancer", "ab kept"),
     ("c announced external-local", "a", "balancer", "c kept"),
     ("ab announced a-only", "client", "balancer", "silence"),
+    ("ab announced node-only", "node", "balancer", "ab"),
     // The ingress proxy of the node sees its clients.
     ("- ingress hosted", "client", "hosted", "n kept"),
     ("- ingress hosted", "client", "balancer", "n kept"),

@@ -33,6 +33,7 @@ pub fn objects(net: &Net, words: &str) -> (Service, Slice) {
     };
     let source_ranges = match () {
         () if has("client-only") => sources("client").to_vec(),
+        () if has("node-only") => sources("node").to_vec(),
         () if has("a-only") => sources("a").to_vec(),
         () => Vec::new(),
     };
