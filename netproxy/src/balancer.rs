@@ -12,6 +12,7 @@ mod contest;
 mod plan;
 mod pool;
 mod sharing;
+mod survey;
 
 pub(crate) use announce::{Exposures, TABLE, announce};
 pub use assign::{ADDRESS_LOST, assign, check_pool, withdraw};

@@ -3,6 +3,8 @@
 //! The kernel gets the address for a second only, and the holder extends this time. If the holder's process ends or stops, the
 //! kernel removes the address without its help. This module does not decide who holds the address.
 
+mod probe;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -11,6 +13,7 @@ use std::sync::Arc;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, sendto, socket};
 
+pub(crate) use self::probe::is_answered;
 use crate::compile::ipvs::DEVICE;
 use crate::kernel::addresses::{self, Device, send_one};
 use crate::kernel::netlink::Netlink;
@@ -62,9 +65,7 @@ impl Vip {
         };
         let name = device_name(address, own)?.ok_or_else(missing)?;
         let device = addresses::find_device(&mut route, &name)?.ok_or_else(missing)?;
-        let mut links = nix::ifaddrs::getifaddrs()?.filter(|found| found.interface_name == name);
-        let link = links.find_map(|found| found.address?.as_link_addr().copied()).ok_or_else(missing)?;
-        let hardware = link.addr().ok_or_else(missing)?;
+        let (link, hardware) = link_of(&name)?.ok_or_else(missing)?;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let socket = Arc::new(socket(AddressFamily::Packet, SockType::Raw, flags, None)?);
         let vip = Self { address, device, link, hardware, socket };
@@ -106,7 +107,7 @@ impl Vip {
     /// The packet cannot be sent.
     pub fn announce(&self) -> io::Result<()> {
         let frame = match self.address {
-            IpAddr::V4(address) => arp(self.hardware, address),
+            IpAddr::V4(address) => arp(self.hardware, address, address),
             IpAddr::V6(address) => advertisement(self.hardware, address),
         };
         sendto(self.socket.as_raw_fd(), &frame, &self.link, MsgFlags::empty())?;
@@ -116,7 +117,16 @@ impl Vip {
 
 /// The device with an address in the network of `address`, or else the one with the address `own`.
 fn device_name(address: IpAddr, own: IpAddr) -> io::Result<Option<String>> {
-    let mut beside = None;
+    if let Some((name, _)) = attached_network(address)? {
+        return Ok(Some(name));
+    }
+
+    let beside = nix::ifaddrs::getifaddrs()?.filter(|found| ip(found.address) == Some(own)).last();
+    Ok(beside.map(|found| found.interface_name))
+}
+
+/// The device in the network of `address`, and the address of this host there.
+fn attached_network(address: IpAddr) -> io::Result<Option<(String, IpAddr)>> {
     for found in nix::ifaddrs::getifaddrs()? {
         let (Some(assigned), Some(mask)) = (ip(found.address), ip(found.netmask)) else { continue };
         let bits = match mask {
@@ -125,13 +135,18 @@ fn device_name(address: IpAddr, own: IpAddr) -> io::Result<Option<String>> {
         };
         let network = Range::around(assigned, u8::try_from(bits).unwrap_or(u8::MAX));
         if !assigned.is_loopback() && found.interface_name != DEVICE && network.contains(address) {
-            return Ok(Some(found.interface_name));
-        }
-        if assigned == own {
-            beside = Some(found.interface_name);
+            return Ok(Some((found.interface_name, assigned)));
         }
     }
-    Ok(beside)
+    Ok(None)
+}
+
+/// What a packet socket needs to send through a device, and its hardware address.
+fn link_of(device: &str) -> io::Result<Option<(LinkAddr, [u8; 6])>> {
+    let mut entries = nix::ifaddrs::getifaddrs()?.filter(|found| found.interface_name == device);
+    let link = entries.find_map(|found| found.address?.as_link_addr().copied());
+
+    Ok(link.and_then(|link| Some((link, link.addr()?))))
 }
 
 fn ip(address: Option<nix::sys::socket::SockaddrStorage>) -> Option<IpAddr> {
@@ -140,24 +155,33 @@ fn ip(address: Option<nix::sys::socket::SockaddrStorage>) -> Option<IpAddr> {
     v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
 }
 
-/// A request for the address of the sender itself, sent to all hosts.
-fn arp(hardware: [u8; 6], address: Ipv4Addr) -> Vec<u8> {
+/// A request to all hosts.
+fn arp(hardware: [u8; 6], sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
+    let ethernet = [&[0xff; 6][..], &hardware, &ETHERNET_ARP].concat();
     let request = [0, 1, 0x08, 0, 6, 4, 0, 1];
-    let address = address.octets();
-    [&[0xff; 6][..], &hardware, &ETHERNET_ARP, &request, &hardware, &address, &[0; 6], &address].concat()
+
+    [&ethernet[..], &request, &hardware, &sender.octets(), &[0; 6], &target.octets()].concat()
 }
 
 fn advertisement(hardware: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
+    let header = [NEIGHBOUR_ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
     let target_hardware = [&[2, 1][..], &hardware].concat();
-    let mut message =
-        [&[NEIGHBOUR_ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0][..], &address.octets(), &target_hardware]
-            .concat();
-    let length = u16::try_from(message.len()).expect("32 bytes").to_be_bytes();
-    let (source, target) = (address.octets(), ALL_NODES.octets());
-    let covered = [&source[..], &target, &[0, 0], &length, &[0, 0, 0, ICMPV6], &message].concat();
+    let message = [&header[..], &address.octets(), &target_hardware].concat();
+
+    icmpv6(hardware, address, ALL_NODES, message)
+}
+
+/// A frame to a multicast group. The checksum of `message` is filled in here.
+fn icmpv6(hardware: [u8; 6], source: Ipv6Addr, group: Ipv6Addr, mut message: Vec<u8>) -> Vec<u8> {
+    let length = u16::try_from(message.len()).expect("at most 32 bytes").to_be_bytes();
+    let source = source.octets();
+    let group = group.octets();
+
+    let covered = [&source[..], &group, &[0, 0], &length, &[0, 0, 0, ICMPV6], &message].concat();
     message[2..4].copy_from_slice(&checksum(&covered).to_be_bytes());
-    let header = [&[0x60, 0, 0, 0][..], &length, &[ICMPV6, 255], &source, &target].concat();
-    [&[0x33, 0x33, 0, 0, 0, 1][..], &hardware, &ETHERNET_IPV6, &header, &message].concat()
+
+    let header = [&[0x60, 0, 0, 0][..], &length, &[ICMPV6, 255], &source, &group].concat();
+    [&[0x33, 0x33][..], &group[12..], &hardware, &ETHERNET_IPV6, &header, &message].concat()
 }
 
 /// The checksum of the internet protocols. `bytes` has an even length.

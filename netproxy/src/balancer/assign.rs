@@ -1,6 +1,7 @@
 //! Writes the addresses of load balancers into the status of their Services.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::contest::Contests;
 use super::plan::{self, Inputs, Outcome};
 use super::pool::Pool;
+use super::survey::Survey;
 use crate::model::BALANCER_CONDITION;
 use crate::views::{self, Caches, NODES, Node, Object, SERVICES, SLICES, Slice, items};
 
@@ -76,11 +78,13 @@ async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
     });
     caches.listed().await;
     let (mut ours, mut contests) = (BTreeSet::new(), Contests::default());
+    let mut survey = Survey::default();
     loop {
         let all = services.all();
         let reserved: Vec<u16> =
             server_ports.iter().copied().chain(node_ports(&of_cluster).into_iter().flatten()).collect();
-        let mut outcomes = outcomes(&all, &reserved, &settings, &nodes, &slices);
+        let plan = |occupied: &_| outcomes(&all, &reserved, occupied, &settings, &nodes, &slices);
+        let mut outcomes = survey.settle(assigned(&all), plan).await;
         contests.refuse(&all, &mut outcomes, Instant::now());
         let (mut written, mut has_failed) = (0, false);
         let current =
@@ -112,7 +116,7 @@ async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
         }
         if has_failed {
             tokio::time::sleep(RETRY).await
-        } else if let Some(end) = contests.next_attempt() {
+        } else if let Some(end) = contests.next_attempt().into_iter().chain(survey.next_attempt()).min() {
             drop(tokio::time::timeout_at(end, caches.changed()).await);
         } else {
             caches.changed().await
@@ -125,6 +129,11 @@ async fn run(client: Client, server_ports: &[u16], recorder: Recorder) {
     }
 }
 
+fn assigned(services: &[Arc<Object>]) -> BTreeSet<IpAddr> {
+    let ours = services.iter().filter(|service| plan::is_ours(service));
+    ours.flat_map(|service| plan::present(service)).collect()
+}
+
 /// The range of node ports, if the cluster has another one than the default. Services may still have ports of both.
 fn node_ports(settings: &Cache<Object>) -> Option<std::ops::RangeInclusive<u16>> {
     let settings = settings.all();
@@ -135,6 +144,7 @@ fn node_ports(settings: &Cache<Object>) -> Option<std::ops::RangeInclusive<u16>>
 fn outcomes(
     services: &[Arc<Object>],
     server_ports: &[u16],
+    occupied: &BTreeSet<IpAddr>,
     settings: &Cache<Object>,
     nodes: &Cache<Node>,
     slices: &Cache<Slice>,
@@ -151,7 +161,7 @@ fn outcomes(
     match pool {
         Ok(pool) => plan::plan(
             services,
-            &Inputs { pool: &pool, server_ports, nodes: &nodes.all(), backends: &backends },
+            &Inputs { pool: &pool, occupied, server_ports, nodes: &nodes.all(), backends: &backends },
         ),
         // A mistake in the pool takes no address away.
         Err(why) => {

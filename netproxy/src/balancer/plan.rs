@@ -30,6 +30,8 @@ pub type Outcome = Result<Vec<(IpAddr, &'static str)>, (&'static str, String)>;
 /// What the addresses depend on.
 pub struct Inputs<'a> {
     pub pool: &'a Pool,
+    /// The addresses of the pool that other machines have.
+    pub occupied: &'a BTreeSet<IpAddr>,
     /// The ports of the servers, which may not be the default ones.
     pub server_ports: &'a [u16],
     pub nodes: &'a [Arc<Node>],
@@ -133,6 +135,9 @@ impl<'a> Allocations<'a> {
         if self.reserved.contains(&address) {
             return Some("a node or another load balancer has it");
         }
+        if self.inputs.occupied.contains(&address) {
+            return Some("another machine answers at it");
+        }
         let holders =
             self.holders.get(&address).filter(|holders| !holders.contains_key(&service.metadata.key()))?;
         if holders.len() >= HOLDERS_MAX {
@@ -217,6 +222,7 @@ mod tests {
         let nodes = [Arc::new(Node { addresses: vec![[192, 0, 2, 1].into()], ..Node::default() })];
         let inputs = Inputs {
             pool: &Pool::parse(pool).expect("a pool"),
+            occupied: &BTreeSet::new(),
             nodes: &nodes,
             server_ports: &[443],
             backends: &|_| BTreeSet::new(),

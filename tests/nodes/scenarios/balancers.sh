@@ -29,7 +29,10 @@ shows 'web' fetch 172.30.0.102
 change service/second '{type: ClusterIP}'
 shows '' field service/second .status.conditions
 
-pool '172.30.0.210, fd00:172:30::210'
+# The first address of each family belongs to another machine.
+card=$(outside ip -brief address show to 172.30.0.254 | cut -d' ' -f1)
+outside ip address add fd00:172:30::209/64 dev "${card%@*}" nodad preferred_lft 0
+pool '172.30.0.254, 172.30.0.210, fd00:172:30::209, fd00:172:30::210'
 shows '172.30.0.210 fd00:172:30::210' addresses web
 shows '' addresses foreign
 shows 'web' fetch 172.30.0.210
