@@ -26,6 +26,7 @@
 //! Upstream: `pkg/proxy`.
 
 pub mod balancer;
+mod calico;
 pub mod challenges;
 pub mod compile;
 pub mod diff;

@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::reports::Reports;
 use self::sync::{Outputs, Proxy};
 use crate::balancer::{self, Exposures};
+use crate::calico;
 use crate::compile::nftables::Networks;
 use crate::dns::{self, Clients, Resolver, Sockets, Zone};
 use crate::foreign::ForeignPods;
@@ -144,6 +145,7 @@ async fn proxy(
     let announce = move || balancer::announce(client.clone(), node.clone(), address, mode, exposed.clone());
     // A task of its own, so that a large change of the rules does not delay its heartbeats.
     let _announcing = AbortOnDropHandle::new(tokio::spawn(panics::retrying("load-balancer", announce)));
+    let calico = (mode == ProxyMode::Ipvs).then(calico::report_egress_gap);
     let serve_health = || Health::serve(mode, options.openings.ranges.clone(), options.metrics.clone());
     let outputs = Outputs { health: options.has_services.then(serve_health), exposures, reports };
     let inputs = Inputs::new(empty_state(options), resolver, quarantine);
@@ -160,6 +162,7 @@ async fn proxy(
     tokio::select! {
         result = proxying => result,
         Some(()) = OptionFuture::from(settings) => Ok(()),
+        Some(()) = OptionFuture::from(calico) => Ok(()),
         Some(()) = OptionFuture::from(pods) => Ok(()),
     }
 }

@@ -28,6 +28,8 @@ pub enum Trouble {
     RejectedService,
     /// The kernel refuses the rules of NetworkPolicies.
     PolicyRules,
+    /// The CNI plugin cannot enforce all egress policies in this mode of the proxy.
+    EgressPolicyGap,
     /// Nameservers that have responded earlier do not.
     NameserversLost,
     /// Nameservers have never responded.

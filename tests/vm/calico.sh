@@ -66,6 +66,7 @@ outside_connects
 isolate
 policy_holds
 egress_policy_holds
+shows '*NodeEgressPolicyGap*' kontiki status
 switch_to_nftables
 dns_needs_a_rule
 policy_holds

@@ -157,6 +157,7 @@ catalog! {
         NodeCertificateExpiring: Warning,
         NodeCertificateExpired: Warning,
         NodeRulesRefused: Warning,
+        NodeEgressPolicyGap: Warning,
         NodeNameserversLost: Warning,
         NodeNameserversSilent: Info,
         NodeIngressPortTaken: Warning,

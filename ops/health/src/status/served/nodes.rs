@@ -191,6 +191,11 @@ fn of_trouble(about: About<'_>, trouble: Trouble, detail: &str) -> Option<Findin
             "keeps the earlier rules of a Service, because its kernel rejects the new ones",
             "change or delete the Service; the log of the host has the reason: journalctl -u kontiki",
         ),
+        Trouble::EgressPolicyGap => (
+            Name::NodeEgressPolicyGap,
+            "applies no egress policy to Services whose backend is its own host, such as the cluster DNS",
+            "start its host with --proxy-mode nftables, then delete its pod of calico-node",
+        ),
         Trouble::NameserversLost => {
             (Name::NodeNameserversLost, "no longer gets replies from its nameservers", NAMESERVERS)
         }
