@@ -29,7 +29,10 @@ const CONNECTION_REUSE: &str = "proc/sys/net/ipv4/vs/conn_reuse_mode";
 
 /// Sets the size and the timeouts of the connection tracking table.
 pub fn tune_connection_tracking() {
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    // The table serves the whole host, whichever CPUs this process may use.
+    let online = fs::read_to_string("/proc/stat").unwrap_or_default();
+    let cpus = online.lines().skip(1).take_while(|line| line.starts_with("cpu")).count();
+
     tune(Path::new("/"), cpus as u64);
 }
 

@@ -31,13 +31,9 @@ impl Names {
         }
     }
 
-    /// Returns the name of a pod's cgroup for the runtime: its path, or the name of its slice.
+    /// Returns a pod's cgroup for the runtime. It is a path with both drivers: runtimes and NRI plugins read the files there.
     pub fn for_runtime(&self, class: Qos, uid: &str) -> String {
-        let path = if self.root.is_empty() { String::new() } else { self.pod(class, uid) };
-        match self.driver {
-            Driver::Cgroupfs => path,
-            Driver::Systemd => unit(&path).to_owned(),
-        }
+        if self.root.is_empty() { String::new() } else { self.pod(class, uid) }
     }
 
     fn path(&self, class: Qos, pod: Option<String>) -> String {
@@ -96,7 +92,7 @@ mod tests {
             slices.container(Qos::Burstable, "a-1", "x"),
             format!("{burstable}/cri-containerd-x.scope")
         );
-        assert_eq!(slices.for_runtime(Qos::Guaranteed, "a-1"), "kubepods-poda_1.slice");
+        assert_eq!(slices.for_runtime(Qos::Guaranteed, "a-1"), "/kubepods.slice/kubepods-poda_1.slice");
 
         let none = Names { root: String::new(), driver: Driver::Systemd };
         assert_eq!(none.for_runtime(Qos::Guaranteed, "a"), "");

@@ -2,6 +2,8 @@
 //!
 //! Upstream: `pkg/kubelet/kuberuntime`, `pkg/securitycontext`.
 
+use std::path::Path;
+
 use k8s_openapi::api::core::v1::{
     AppArmorProfile, Container, Pod, PodSecurityContext, SELinuxOptions, SeccompProfile, SecurityContext,
 };
@@ -34,6 +36,7 @@ const MASKED_PATHS: [&str; 12] = [
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
+const CPU_DIRECTORY: &str = "/sys/devices/system/cpu";
 /// Paths that an unprivileged container can read but not write.
 const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
@@ -41,7 +44,7 @@ const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/
 #[derive(Debug, Clone, Copy)]
 pub struct Seccomp<'a> {
     /// Directory of the profiles that `type: Localhost` refers to.
-    pub directory: &'a std::path::Path,
+    pub directory: &'a Path,
     /// Whether a container without a profile gets that of the runtime.
     pub is_default: bool,
 }
@@ -199,16 +202,6 @@ pub fn of_container(
     let image_name = image.map(|image| image.username.clone()).unwrap_or_default();
     let privileged = own.privileged == Some(true);
     let unmasked = privileged || own.proc_mount.as_deref() == Some("Unmasked");
-    let list = |paths: &[&str]| {
-        if unmasked { Vec::new() } else { paths.iter().map(|&path| path.to_owned()).collect() }
-    };
-    let may_escalate = own.allow_privilege_escalation.unwrap_or(true)
-        || privileged
-        || own
-            .capabilities
-            .iter()
-            .flat_map(|caps| caps.add.iter().flatten())
-            .any(|cap| cap.ends_with("SYS_ADMIN"));
     let run_as_user = user.or_else(|| image_user.filter(|_| image_name.is_empty()));
     let (apparmor, apparmor_profile) = app_armor(pod, container)?;
     let labels = own.se_linux_options.as_ref().or(shared.se_linux_options.as_ref());
@@ -230,15 +223,28 @@ pub fn of_container(
         supplemental_groups_policy: groups_policy(&shared).into(),
         apparmor,
         apparmor_profile,
-        no_new_privs: !may_escalate,
-        masked_paths: list(&MASKED_PATHS),
-        readonly_paths: list(&READONLY_PATHS),
+        no_new_privs: own.allow_privilege_escalation == Some(false),
+        masked_paths: if unmasked { Vec::new() } else { masked_paths(Path::new(CPU_DIRECTORY)) },
+        readonly_paths: if unmasked { Vec::new() } else { READONLY_PATHS.map(str::to_owned).into() },
         seccomp: Some(seccomp(
             own.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref()),
             privileged,
             node,
         )?),
     })
+}
+
+/// Adds the counters of thermal throttling, from which a container could infer what others compute.
+fn masked_paths(cpu_directory: &Path) -> Vec<String> {
+    let mut paths: Vec<String> = MASKED_PATHS.map(str::to_owned).into();
+
+    for cpu in std::fs::read_dir(cpu_directory).into_iter().flatten().flatten() {
+        let counters = cpu.path().join("thermal_throttle");
+        if counters.exists() {
+            paths.push(counters.display().to_string());
+        }
+    }
+    paths
 }
 
 fn check_non_root(
@@ -310,7 +316,7 @@ mod tests {
     use json_tree::{Value, json};
 
     fn node(is_default: bool) -> Seccomp<'static> {
-        Seccomp { directory: std::path::Path::new("/seccomp"), is_default }
+        Seccomp { directory: Path::new("/seccomp"), is_default }
     }
 
     #[test]
@@ -426,5 +432,28 @@ mod tests {
                 && has_profile(true, "hostPID")
                 && has_profile(true, "shareProcessNamespace")
         );
+    }
+
+    #[test]
+    fn only_allow_privilege_escalation_decides_about_new_privileges() {
+        for (allowed, no_new_privs) in [(Some(false), true), (Some(true), false), (None, false)] {
+            let context =
+                json!({"allowPrivilegeEscalation": allowed, "capabilities": {"add": ["SYS_ADMIN"]}});
+            let pod = json!({"spec": {"containers": [{"name": "c", "securityContext": context}]}});
+
+            assert_eq!(of(pod, &Isolation::default()).no_new_privs, no_new_privs, "{allowed:?}");
+        }
+    }
+
+    #[test]
+    fn the_counters_of_thermal_throttling_are_masked_where_they_exist() {
+        let cpus = tempfile::tempdir().unwrap();
+        let counters = cpus.path().join("cpu1/thermal_throttle");
+        std::fs::create_dir_all(&counters).unwrap();
+        std::fs::create_dir(cpus.path().join("cpu0")).unwrap();
+
+        let paths = masked_paths(cpus.path());
+
+        assert_eq!(paths[MASKED_PATHS.len()..], [counters.display().to_string()]);
     }
 }

@@ -41,7 +41,6 @@ pub struct HostFacts {
 impl HostFacts {
     /// Reads the facts. The options may replace CPU and memory.
     pub fn read(options: &Options) -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let machine_id = line("/etc/machine-id");
         let uuid = line("/sys/class/dmi/id/product_uuid");
         let uname = rustix::system::uname();
@@ -54,7 +53,7 @@ impl HostFacts {
         let reserved_cpus = reserved_cpus(options, &machine);
         let reserved_millis = options.reserved.cpu_millis.max(1000 * reserved_cpus.len() as u64);
         HostFacts {
-            cpu_millis: options.capacity.cpu_millis.unwrap_or(1000 * cores as u64),
+            cpu_millis: options.capacity.cpu_millis.unwrap_or(1000 * machine.cpu_count() as u64),
             memory_bytes,
             disk_bytes,
             reserved: Reserved { cpu_millis: reserved_millis, ..options.reserved },
@@ -181,5 +180,19 @@ mod tests {
         };
         assert_eq!(facts.huge_pages, [("hugepages-2Mi".to_owned(), 6 << 20)].into());
         assert_eq!(facts.allocatable_memory(), 4 << 20);
+    }
+
+    #[test]
+    fn the_capacity_does_not_depend_on_the_cpus_that_the_agent_may_use() {
+        let options = Options::new("n", [10, 0, 0, 1].into());
+        let unpinned = HostFacts::read(&options).cpu_millis;
+
+        let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+        let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
+        let first_cpu = field("Cpus_allowed_list:").split([',', '-']).next().unwrap();
+        let pinning = std::process::Command::new("taskset").args(["-cp", first_cpu, field("Pid:")]).output();
+        assert!(pinning.unwrap().status.success());
+
+        assert_eq!(HostFacts::read(&options).cpu_millis, unpinned);
     }
 }

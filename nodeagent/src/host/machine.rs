@@ -51,4 +51,12 @@ impl Machine {
         }
         machine
     }
+
+    /// The number of CPUs that are online. The affinity and the quota of this process count only if /sys lists none.
+    pub fn cpu_count(&self) -> usize {
+        match self.cpus.len() {
+            0 => std::thread::available_parallelism().map_or(1, usize::from),
+            count => count,
+        }
+    }
 }

@@ -20,13 +20,18 @@ fn bytes(text: &str, name: &str) -> Option<u64> {
 
 fn parse_memory(text: &str) -> Option<Memory> {
     let of = |name: &str| bytes(text, name);
-    let used = of("MemTotal")?.saturating_sub(of("MemFree")?);
     let value = |name: &str| of(name).unwrap_or_default();
+
+    // These are `anon` and `file` of the root cgroup, whose sum the kubelet reports. The kernel's own memory is not part of it.
+    let rss = of("AnonPages")?;
+    let cache = value("Cached") + value("Buffers") + value("SwapCached");
+    let used = rss + cache;
+
     Some(Memory {
         used,
         working_set: used.saturating_sub(value("Inactive(file)")),
-        rss: value("AnonPages"),
-        cache: value("Cached"),
+        rss,
+        cache,
         mapped: value("Mapped"),
         swap: value("SwapTotal").saturating_sub(value("SwapFree")),
         swap_limit: of("SwapTotal"),
@@ -76,10 +81,10 @@ mod tests {
     #[test]
     fn the_tables_of_the_kernel_are_read() {
         let memory = parse_memory(
-            "MemTotal: 100 kB\nMemFree: 40 kB\nCached: 30 kB\nInactive(file): 10 kB\nAnonPages: 20 kB\n",
+            "MemTotal: 100 kB\nMemFree: 40 kB\nBuffers: 2 kB\nCached: 30 kB\nInactive(file): 10 kB\nAnonPages: 20 kB\n",
         )
         .expect("memory");
-        assert_eq!((memory.used, memory.working_set, memory.rss), (60 << 10, 50 << 10, 20 << 10));
+        assert_eq!((memory.used, memory.working_set, memory.rss), (52 << 10, 42 << 10, 20 << 10));
         let cpu = parse_cpu("cpu  10 1 5 900 50 2 3 7 0 0\ncpu0 1 1\n").expect("times");
         assert_eq!((cpu.user, cpu.system, cpu.total), (110_000_000, 100_000_000, 210_000_000));
         assert!(boot_time().is_some_and(|time| time < Timestamp::now()));
