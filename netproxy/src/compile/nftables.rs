@@ -24,7 +24,7 @@ mod transaction;
 
 pub use base::{
     ANNOUNCED, MASQUERADE_MARK, Networks, POD_SET, Syntax, TABLE, address_definitions, base, loopback_guard,
-    syntax,
+    prerouting, syntax,
 };
 pub use element::{Element, Field, bytes};
 pub use objects::{CLUSTER_IPS, LOOPS, ipvs_exceptions, table_objects};

@@ -53,6 +53,12 @@ pub struct LocalHost {
     pub ssh_ports: BTreeSet<u16>,
 }
 
+impl LocalHost {
+    pub(super) fn has(&self, address: IpAddr) -> bool {
+        self.addresses.contains(&address) || self.floating.contains(&address)
+    }
+}
+
 /// The reason why an address or a port of a Service is not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Conflict {

@@ -267,7 +267,8 @@ impl State {
         if let Some(guard) = &mut guard
             && self.addresses.iter().any(|own| guard.admits(*own))
         {
-            guard.sources.extend(announced.iter().copied().map(Range::single));
+            let is_local = |address: &IpAddr| announced.contains(address) || self.hosts.local.has(*address);
+            guard.sources.extend(guard.addresses.iter().copied().filter(is_local).map(Range::single));
         }
 
         Some(Frontend {

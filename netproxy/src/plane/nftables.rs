@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(announced(&objects(false)), [], "another load balancer may have the address of a node");
         let script = base(&networks());
         let rules: Vec<&str> = script.lines().filter(|rule| rule.contains("fib daddr type local")).collect();
-        assert_eq!(rules.len(), 4);
+        assert_eq!(rules.len(), 5);
         assert!(rules.iter().all(|rule| rule.contains("ip daddr != @announced-ips")), "{rules:?}");
     }
 

@@ -111,6 +111,10 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("c external-local", "client", "external", "silence"),
     ("c external-local", "a", "external", "c"),
     ("c external-local", "node", "nodeport", "c"),
+    ("ab external-local", "a", "cluster:30080", "refused"),
+    // A pod of another node, at the node port on the device through which its packets arrive.
+    ("ac external-local", "c", "facing-c", "a kept"),
+    ("c external-local", "c", "facing-c", "c node"),
     // `internalTrafficPolicy: Local`: connections to the cluster IP use only backends on this node.
     ("abc internal-local", "b", "cluster", "ab"),
     ("abc internal-local", "client", "nodeport", "abc node"),

@@ -2,16 +2,19 @@
 //! cannot handle alone.
 
 use crate::compile::nftables::{
-    MASQUERADE_MARK, Networks, Syntax, TABLE, address_definitions, loopback_guard, syntax,
+    MASQUERADE_MARK, Networks, Syntax, TABLE, address_definitions, loopback_guard, prerouting, syntax,
 };
 
 /// Returns a script that replaces the whole table by one without Services.
 pub fn base(networks: &Networks) -> String {
     let syntax = syntax(networks.family);
+    let has_node_ports = format!("{} {} daddr != @own-ips", networks.has_node_ports(), syntax.ip);
+
     let mut script = format!("add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n", ip = syntax.ip);
     script.push_str(&networks.pod_definitions());
     script.push_str(&sets(&syntax, &address_definitions(networks)));
-    script.push_str(&services(&syntax, &networks.has_node_ports()));
+    script.push_str(&services(&syntax, &has_node_ports));
+    script.push_str(&prerouting(networks, &has_node_ports));
     script.push_str(&around_ipvs(&syntax, &networks.pod_match()));
     script.push_str(&loopback_guard(&syntax));
     script
@@ -50,7 +53,6 @@ fn services(Syntax { ip, .. }: &Syntax, has_node_ports: &str) -> String {
   }}
   chain guard {{ ct state new {ip} daddr . meta l4proto . th dport vmap @guarded-ips; }}
   chain filter-prerouting {{ type filter hook prerouting priority -110; jump guard; }}
-  chain nat-prerouting {{ type nat hook prerouting priority dstnat; jump services; }}
   chain nat-output {{ type nat hook output priority -100; jump services; }}
 }}
 "

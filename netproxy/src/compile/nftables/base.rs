@@ -98,6 +98,30 @@ pub fn loopback_guard(Syntax { ip, loopback, .. }: &Syntax) -> String {
     )
 }
 
+/// The chain that sends packets from pods and other machines to the chain `services`. A pod of another node is recognized by
+/// arriving at the device that has the destination address.
+pub fn prerouting(networks: &Networks, has_node_ports: &str) -> String {
+    let Syntax { ip, address, .. } = syntax(networks.family);
+    let pods = networks.pod_match();
+
+    format!(
+        "table {ip} {TABLE} {{
+  map remote-ips {{ type {address} . inet_proto . inet_service : verdict; }}
+  map remote-nodeports {{ type inet_proto . inet_service : verdict; }}
+  chain remote-pods {{
+    {ip} daddr . meta l4proto . th dport vmap @remote-ips
+    {has_node_ports} meta l4proto . th dport vmap @remote-nodeports
+  }}
+  chain nat-prerouting {{
+    type nat hook prerouting priority dstnat;
+    {ip} saddr {pods} fib daddr . iif type local jump remote-pods
+    jump services
+  }}
+}}
+"
+    )
+}
+
 /// The sets and chains for frontends at addresses.
 pub fn address_definitions(networks: &Networks) -> String {
     let Syntax { ip, address, .. } = syntax(networks.family);
@@ -159,7 +183,6 @@ pub fn base(networks: &Networks) -> String {
   chain cluster-ips-check {{ {ip} daddr @cluster-ips reject; }}
   chain guard {{ ct state new {ip} daddr . meta l4proto . th dport vmap @guarded-ips; }}
   chain filter-prerouting {{ type filter hook prerouting priority -110; jump guard; }}
-  chain nat-prerouting {{ type nat hook prerouting priority dstnat; jump services; }}
   chain nat-output {{ type nat hook output priority -100; jump services; }}
   chain nat-postrouting {{
     type nat hook postrouting priority srcnat;
@@ -183,5 +206,5 @@ pub fn base(networks: &Networks) -> String {
 }}
 "
     );
-    script + &loopback_guard(&syntax(networks.family))
+    script + &prerouting(networks, &local) + &loopback_guard(&syntax(networks.family))
 }

@@ -43,6 +43,7 @@ pub fn ipvs_exceptions(frontends: &[Frontend], networks: &Networks) -> TableObje
 
         let foreign: Vec<IpAddr> = frontend.foreign().collect();
         compiler.outside(&foreign, None);
+        compiler.pods_of_other_nodes();
         compiler.guard();
     }
 
@@ -70,6 +71,7 @@ impl Compiler<'_> {
         }
         self.inside();
         self.outside(&self.frontend.external, self.frontend.port.node_port);
+        self.pods_of_other_nodes();
         self.guard();
     }
 
@@ -162,6 +164,34 @@ impl Compiler<'_> {
                 format!("{} . {port}", self.frontend.port.protocol.name()),
                 verdict,
             );
+        }
+    }
+
+    /// With the policy `Local`, a pod keeps its source address. If it is on another node and sends to an address of this one, the
+    /// responses of a backend elsewhere would not return through this node. So it gets the backends on this node, or else
+    /// another source address.
+    fn pods_of_other_nodes(&mut self) {
+        let frontend = self.frontend;
+        let Backends::To(all) = &frontend.anywhere else { return };
+        if frontend.outside == frontend.anywhere {
+            return;
+        }
+
+        let rules = match &frontend.outside {
+            Backends::To(local) => self.balance(local),
+            Backends::Reject | Backends::Drop => {
+                [vec!["jump mark-for-masquerade".to_owned()], self.balance(all)].concat()
+            }
+        };
+        let chain = self.name("remote");
+        let verdict = format!("goto {chain}");
+        self.objects.chains.insert(chain, rules);
+
+        for address in frontend.foreign() {
+            self.verdict("remote-ips", self.key(address), verdict.clone());
+        }
+        if let Some(port) = frontend.port.node_port {
+            self.verdict("remote-nodeports", format!("{} . {port}", frontend.port.protocol.name()), verdict);
         }
     }
 
