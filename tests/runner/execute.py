@@ -1,5 +1,6 @@
 """Builds and runs what was chosen. A failure stops nothing else."""
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -10,6 +11,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from heartbeat import heartbeat, run_counting
 from model import Choice, Part, Pattern, Stage, Tier, any_of
 from report import Result, read_junit, say
 from stages import OWNERS
@@ -27,10 +29,13 @@ EVERY_TEST = ('--lib', '--bins', '--test', '*')
 
 def build(targets: Sequence[str]) -> None:
     """Always selects the whole workspace and a test: any other selection changes the features of hundreds of crates."""
-    subprocess.run(['cargo', 'build', '--profile=test', '--workspace', '--bins', '--test', 'tidy'], check=True)
-    if targets:
-        built = subprocess.run(['cargo', 'nextest', 'run', '--workspace', '--no-run', '--cargo-quiet', *targets])
-        built.check_returncode()
+    # In one command, the test programs fill the cores that the last crates of kontiki leave idle.
+    tests = ['--tests'] if targets == EVERY_TEST else ['--test', 'tidy']
+
+    with contextlib.nullcontext() if sys.stderr.isatty() else heartbeat(lambda: 'building'):
+        subprocess.run(['cargo', 'build', '--profile=test', '--workspace', '--bins', '--examples', *tests], check=True)
+        if targets:
+            subprocess.run(['cargo', 'nextest', 'run', '--workspace', '--no-run', *targets], check=True)
 
 
 def targets_of(choices: Sequence[Choice]) -> Sequence[str]:
@@ -44,12 +49,13 @@ def targets_of(choices: Sequence[Choice]) -> Sequence[str]:
 def run_short(choices: Sequence[Choice], logs: Path) -> list[Result]:
     commands = Commands(logs)
     # All begin at once. A virtual machine that waited for its turn would end alone, on one core.
-    with ThreadPoolExecutor(4) as pool:
+    with ThreadPoolExecutor(6) as pool:
         waiting = [(one.stage, part) for one in choices for part in one.commands()]
         running = [pool.submit(commands.run_in_background, *row) for row in waiting]
         try:
             tests = [result for tier in Tier for result in run_tests(tier, choices)]
-            return tests + [future.result() for future in running]
+            with heartbeat(lambda: f'waiting for {commands.names()}; the logs are in {logs}'):
+                return tests + [future.result() for future in running]
         finally:
             commands.stop()
 
@@ -64,11 +70,12 @@ def run_tests(tier: Tier, choices: Sequence[Choice]) -> list[Result]:
     junit.unlink(missing_ok=True)
     threads = os.environ.get('NEXTEST_TEST_THREADS', str(TESTS_AT_ONCE[tier]))
     command = ['cargo', 'nextest', 'run', '--workspace', '--cargo-quiet', '--profile', tier.value, '--no-tests=pass']
-    ended = subprocess.run([*command, '--test-threads', threads, '--filterset', filterset, *targets_of(own)])
+    command += ['--test-threads', threads, '--filterset', filterset, *targets_of(own)]
+    code = run_counting(command) if tier is Tier.FIRST else subprocess.run(command).returncode
     tests = read_junit(junit.read_text()) if junit.exists() else []
     results = [result for _, result in tests]
-    if ended.returncode != TESTS_FAILED or all(result.message is None for result in results):
-        ended.check_returncode()
+    if code and (code != TESTS_FAILED or all(result.message is None for result in results)):
+        raise subprocess.CalledProcessError(code, command)
     return results + unused_patterns(own, [test for test, _ in tests])
 
 
@@ -88,7 +95,7 @@ class Commands:
     def __init__(self, logs: Path) -> None:
         self.logs = logs
         self.lock = threading.Lock()
-        self.running: list[subprocess.Popen] = []
+        self.running: dict[str, subprocess.Popen] = {}
         self.is_stopped = False
 
     def run_in_background(self, stage: Stage, part: Part) -> Result:
@@ -101,13 +108,17 @@ class Commands:
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, preexec_fn=os.setpgrp
             )
-            self.running.append(process)
+            self.running[part.name] = process
         return result_of(stage.name, part, process.wait(), log, began)
+
+    def names(self) -> str:
+        with self.lock:
+            return ', '.join(name for name, process in self.running.items() if process.returncode is None)
 
     def stop(self) -> None:
         with self.lock:
             self.is_stopped = True
-            for process in self.running:
+            for process in self.running.values():
                 if process.poll() is None:
                     os.killpg(process.pid, signal.SIGINT)
 
