@@ -56,17 +56,7 @@ impl Health {
     pub fn serve(mode: ProxyMode, node_ports: OpenRanges, metrics: Metrics) -> Self {
         let is_leaving = Arc::new(AtomicBool::new(false));
         let (leaving, synced, counted) = (is_leaving.clone(), metrics.clone(), metrics.clone());
-        let health = move |path: &str| {
-            let (is_healthy, at) = synced.last_sync();
-            let at = Timestamp::from_second(at.cast_signed()).unwrap_or_default();
-            let is_eligible = !leaving.load(Relaxed);
-            let body = json!({"lastUpdated": at, "currentTime": Timestamp::now(), "healthy": is_healthy, "nodeEligible": is_eligible});
-            match path {
-                "/healthz" => verdict(is_healthy && is_eligible, &body),
-                "/livez" => verdict(is_healthy, &body),
-                _ => text(StatusCode::NOT_FOUND, "this port has /healthz and /livez\n".to_owned()),
-            }
-        };
+        let health = move |path: &str| proxy_health(&synced, leaving.load(Relaxed), path);
         let own = move |path: &str| match path {
             "/metrics" => {
                 let mut page = Text::default();
@@ -116,6 +106,19 @@ impl Health {
     }
 }
 
+fn proxy_health(metrics: &Metrics, is_leaving: bool, path: &str) -> Response<String> {
+    let (is_healthy, at) = metrics.last_sync();
+    let at = Timestamp::from_second(at.cast_signed()).unwrap_or_default();
+    let is_eligible = !is_leaving;
+    let body = json!({"lastUpdated": at, "currentTime": Timestamp::now(), "healthy": is_healthy, "nodeEligible": is_eligible});
+
+    match path {
+        "/healthz" => verdict(is_healthy && is_eligible, &body),
+        "/livez" => verdict(is_healthy, &body),
+        _ => text(StatusCode::NOT_FOUND, "this port has /healthz and /livez\n".to_owned()),
+    }
+}
+
 fn text(status: StatusCode, body: String) -> Response<String> {
     let response = Response::builder().status(status).header(CONTENT_TYPE, "text/plain; version=0.0.4");
     response.body(body).expect("a valid header")
@@ -152,5 +155,20 @@ async fn accept(port: u16, public: Option<OpenRanges>, pages: Pages) {
             .serve_connection(TokioIo::new(socket), hyper::service::service_fn(answer));
         // An error ends only this connection.
         tokio::spawn(tokio::time::timeout(CONNECTION_TIME_MAX, serving));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_being_removed_fails_healthz_and_passes_livez() {
+        let metrics = Metrics::default();
+        metrics.synced(Duration::ZERO, 0);
+
+        assert_eq!(proxy_health(&metrics, false, "/healthz").status(), StatusCode::OK);
+        assert_eq!(proxy_health(&metrics, true, "/healthz").status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(proxy_health(&metrics, true, "/livez").status(), StatusCode::OK);
     }
 }

@@ -283,4 +283,56 @@ mod tests {
             assert_eq!(converted.is_announced, is_announced, "{address}");
         }
     }
+
+    #[test]
+    fn a_load_balancer_that_is_a_proxy_or_has_only_a_hostname_is_not_bypassed() {
+        let tree = json!({
+            "apiVersion": "v1", "kind": "Service",
+            "metadata": { "namespace": "a", "name": "web" },
+            "spec": { "clusterIP": "10.96.0.9" },
+            "status": { "loadBalancer": { "ingress": [
+                { "ip": "192.0.2.1", "ipMode": "VIP" },
+                { "ip": "192.0.2.2", "ipMode": "Proxy" },
+                { "hostname": "balancer.example" }
+            ] } },
+        });
+
+        let converted = service(&json_tree::from_value(tree).unwrap()).unwrap();
+
+        assert_eq!(converted.external, [IpAddr::from([192, 0, 2, 1])]);
+        assert!(converted.hosted.is_empty());
+    }
+
+    #[test]
+    fn headless_and_external_name_services_get_no_rules() {
+        let headless = json!({ "clusterIP": "None", "externalIPs": ["192.0.2.1"] });
+        let alias = json!({ "type": "ExternalName", "externalName": "web.example" });
+
+        for spec in [headless, alias] {
+            let tree = json!({
+                "apiVersion": "v1", "kind": "Service",
+                "metadata": { "namespace": "a", "name": "web" },
+                "spec": spec,
+            });
+
+            assert_eq!(service(&json_tree::from_value(tree).unwrap()), None);
+        }
+    }
+
+    #[test]
+    fn an_endpoint_without_conditions_is_ready_at_its_first_address() {
+        let tree = json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+            "metadata": { "namespace": "a", "name": "web-1", "labels": { SERVICE_LABEL: "web" } },
+            "addressType": "IPv4",
+            "ports": [{ "name": "http", "port": 8080 }, { "name": "without-number" }],
+            "endpoints": [{ "addresses": ["10.244.0.5", "10.244.0.6"] }],
+        });
+
+        let endpoints = slice(&json_tree::from_value(tree).unwrap()).unwrap().endpoints;
+
+        assert_eq!(endpoints.len(), 1);
+        assert_eq!(endpoints[0].address.to_string(), "10.244.0.5:8080");
+        assert!(endpoints[0].ready);
+    }
 }

@@ -208,3 +208,13 @@ fn an_invalid_query_is_ignored() {
     assert!(matches!(answer(&zone(1), b"\x00\x01", true), Outcome::Ignore));
     assert!(matches!(refused(b"\x00\x01", true), Outcome::Ignore));
 }
+
+#[test]
+fn records_and_denials_are_valid_for_thirty_seconds() {
+    let found = ask(&zone(1), "web.ns.svc.cluster.local.", RecordType::A);
+    let denied = ask(&zone(1), "nope.ns.svc.cluster.local.", RecordType::A);
+
+    assert_eq!(found.answers[0].ttl, 30);
+    assert_eq!(denied.authorities[0].ttl, 30);
+    assert!(matches!(&denied.authorities[0].data, RData::SOA(soa) if soa.minimum == 30));
+}

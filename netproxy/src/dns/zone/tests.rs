@@ -164,3 +164,59 @@ fn endpoints_and_ports_do_not_multiply_beyond_a_reply() {
         );
     }
 }
+
+#[test]
+fn ipv6_addresses_have_reverse_names_and_pod_names() {
+    let reverse_name = format!("7.{}d.f.ip6.arpa", "0.".repeat(29));
+
+    check(&reverse_name, Question::Ptr, "web.ns.svc.cluster.local");
+    check("fd00--9.ns.pod.cluster.local", Question::Aaaa, "fd00::9");
+}
+
+#[test]
+fn a_service_can_publish_its_unready_endpoints() {
+    let mut zone = zone();
+    let id = ServiceId { namespace: "ns".into(), name: "db".into() };
+
+    zone.set_service(&id, Some(ServiceRecords { publish_not_ready: true, ..ServiceRecords::default() }));
+
+    let name = "db-2.db.ns.svc.cluster.local";
+    let address = IpAddr::from([10, 244, 0, 7]);
+    assert_eq!(zone.answer(name, Question::A), Answer::Records(vec![Data::Address(address)]));
+    assert_eq!(
+        zone.answer("7.0.244.10.in-addr.arpa", Question::Ptr),
+        Answer::Records(vec![Data::Ptr(name.into())])
+    );
+}
+
+#[test]
+fn a_hostname_has_the_addresses_of_all_its_endpoints() {
+    let mut zone = zone();
+    let id = ServiceId { namespace: "ns".into(), name: "db".into() };
+    let first = IpAddr::from([10, 244, 0, 5]);
+    let second = IpAddr::from([10, 244, 1, 5]);
+    let ipv6: IpAddr = "fd00::5".parse().expect("an address");
+
+    for (slice, address) in [("db-2", second), ("db-3", ipv6)] {
+        let endpoint = EndpointRecord { address, hostname: "db-0".into(), ready: true, ports: [].into() };
+        zone.set_slice(&id, slice, vec![endpoint]);
+    }
+
+    let name = "db-0.db.ns.svc.cluster.local";
+    assert_eq!(
+        zone.answer(name, Question::A),
+        Answer::Records(vec![Data::Address(first), Data::Address(second)])
+    );
+    assert_eq!(zone.answer(name, Question::Aaaa), Answer::Records(vec![Data::Address(ipv6)]));
+}
+
+#[test]
+fn a_namespace_without_services_has_a_name_until_it_is_deleted() {
+    let mut zone = zone();
+
+    zone.set_namespace("empty", true);
+    assert_eq!(zone.answer("empty.svc.cluster.local", Question::A), Answer::Records(Vec::new()));
+
+    zone.set_namespace("empty", false);
+    assert_eq!(zone.answer("empty.svc.cluster.local", Question::A), Answer::NoSuchName);
+}
