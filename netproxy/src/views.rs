@@ -115,9 +115,10 @@ pub fn condition(
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Slice {
     pub metadata: Metadata,
+    pub address_type: String,
     pub ports: Value,
     pub endpoints: Option<Vec<Endpoint>>,
 }

@@ -190,8 +190,9 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<Slice> {
     let labels = slice.metadata.labels.as_ref()?;
     let service = id_of(slice.metadata.namespace.as_ref()?, labels.get(SERVICE_LABEL)?);
     let mut endpoints = Vec::new();
-    // Such a slice has only DNS records.
-    for port in slice.ports.iter().flatten().filter(|_| !labels.contains_key(HEADLESS_LABEL)) {
+    // The API does not check the addresses of the type FQDN, so they could be loopback or link-local ones.
+    let is_only_for_dns = labels.contains_key(HEADLESS_LABEL) || slice.address_type == "FQDN";
+    for port in slice.ports.iter().flatten().filter(|_| !is_only_for_dns) {
         let (Some(protocol), Some(number)) = (protocol(port.protocol.as_deref()), port.port) else {
             continue;
         };
@@ -334,5 +335,20 @@ mod tests {
         assert_eq!(endpoints.len(), 1);
         assert_eq!(endpoints[0].address.to_string(), "10.244.0.5:8080");
         assert!(endpoints[0].ready);
+    }
+
+    #[test]
+    fn a_name_that_looks_like_an_address_is_no_backend() {
+        let tree = json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+            "metadata": { "namespace": "a", "name": "web-1", "labels": { SERVICE_LABEL: "web" } },
+            "addressType": "FQDN",
+            "ports": [{ "port": 80 }],
+            "endpoints": [{ "addresses": ["127.0.0.1"] }],
+        });
+
+        let converted = slice(&json_tree::from_value(tree).unwrap()).unwrap();
+
+        assert_eq!(converted.endpoints, []);
     }
 }

@@ -148,6 +148,11 @@ impl Endpoints {
 }
 
 fn serving(slice: &Slice, own: &[IpAddr], is_ready: bool) -> Arc<[IpAddr]> {
+    // The API does not check such addresses, so they could lead to the loopback interface of the node.
+    if slice.address_type == "FQDN" {
+        return Arc::default();
+    }
+
     let endpoints = slice.endpoints.iter().flatten().filter(|endpoint| match endpoint.conditions.ready {
         Some(false) => !is_ready && endpoint.conditions.serving == Some(true),
         _ => is_ready,
@@ -191,5 +196,12 @@ mod tests {
             assert_eq!(endpoints.of(&backend).map(|addresses| addresses.0.count), left);
         }
         assert!(!endpoints.has("a/web"));
+    }
+
+    #[test]
+    fn a_name_that_looks_like_an_address_is_no_endpoint() {
+        let names = Slice { address_type: "FQDN".to_owned(), ..slice("x", 1..2, true) };
+
+        assert!(serving(&names, &[[192, 0, 2, 1].into()], true).is_empty());
     }
 }
