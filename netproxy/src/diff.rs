@@ -22,8 +22,6 @@ pub struct Change {
     pub old: Option<Frontend>,
     /// The frontend that the kernel must have.
     pub new: Option<Frontend>,
-    /// Whether the kernel had any frontend of the Service.
-    pub is_known: bool,
 }
 
 /// The frontends that the kernel has accepted.
@@ -46,9 +44,9 @@ impl Applied {
     /// Returns the changes that give one Service these frontends.
     pub fn changes_of(&self, service: &ServiceId, frontends: Vec<Frontend>) -> Vec<Change> {
         let mut left: BTreeMap<_, _> = self.of(service).map(|old| (key(old), old)).collect();
-        let (is_known, mut changes) = (!left.is_empty(), Vec::new());
+        let mut changes = Vec::new();
         let mut add = |key, old: Option<&Frontend>, new| {
-            changes.push(Change { service: service.clone(), key, old: old.cloned(), new, is_known });
+            changes.push(Change { service: service.clone(), key, old: old.cloned(), new });
         };
         for new in frontends {
             let old = left.remove(&key(&new));
@@ -67,14 +65,13 @@ impl Applied {
             key: *key,
             old: None,
             new: Some(new.clone()),
-            is_known: false,
         };
         self.frontends.iter().map(change).collect()
     }
 
     /// Records changes that the kernel has accepted.
     pub fn record(&mut self, changes: Vec<Change>) {
-        for Change { service, key, old, new, .. } in changes {
+        for Change { service, key, old, new } in changes {
             let recorded = match new {
                 Some(new) => self.frontends.insert((service, key), new),
                 None => self.frontends.remove(&(service, key)),
@@ -93,47 +90,50 @@ fn key(frontend: &Frontend) -> FrontendKey {
     (frontend.family, frontend.port.protocol, frontend.port.port)
 }
 
-/// Selects UDP flows in the connection tracking table whose packets would still go to a removed backend.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct StaleFlow {
-    /// The address that clients use; `None` for flows to a node port.
-    pub frontend: Option<SocketAddr>,
-    /// The node port; `None` for flows to an address of the Service.
-    pub node_port: Option<u16>,
-    /// The removed backend; `None` selects flows from the time when the Service had no backend.
-    pub backend: Option<SocketAddr>,
+/// What clients send datagrams to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum UdpTarget {
+    /// An address of a Service.
+    Address(SocketAddr),
+    /// A port at any address of the node.
+    NodePort(Family, u16),
 }
 
-/// Returns the UDP flows to delete. UDP connections have no end, so the kernel would keep sending a client's packets to
-/// a removed backend, or keep rejecting them after the Service got its first backend.
-pub fn stale_flows(change: &Change) -> Vec<StaleFlow> {
-    let (old, new, mut flows) = (targets(change.old.as_slice()), targets(change.new.as_slice()), Vec::new());
-    for (flow, backends) in &old {
-        let gone = backends.iter().filter(|backend| new.get(flow).is_none_or(|kept| !kept.contains(backend)));
-        flows.extend(gone.map(|backend| StaleFlow { backend: Some(*backend), ..flow.clone() }));
+/// The backends at which the flows to each target may end.
+pub type UdpBackends = BTreeMap<UdpTarget, BTreeSet<SocketAddr>>;
+
+/// Returns the targets whose flows need a check. UDP flows have no end, so the kernel would keep sending a client's packets to
+/// a removed backend, or past a Service that has got its first one. After a restart, all targets are new.
+pub fn udp_backends<'a>(changes: impl IntoIterator<Item = &'a Change>) -> UdpBackends {
+    let mut old = UdpBackends::new();
+    let mut new = UdpBackends::new();
+    for change in changes {
+        add_targets(&mut old, change.old.as_ref());
+        add_targets(&mut new, change.new.as_ref());
     }
-    // After a restart, all Services look new, and their flows are valid.
-    flows.extend(new.into_keys().filter(|flow| !old.contains_key(flow) && change.is_known));
-    flows
+
+    for target in old.keys() {
+        new.entry(*target).or_default();
+    }
+    new.retain(|target, backends| old.get(target).is_none_or(|former| !former.is_subset(backends)));
+    new
 }
 
-/// The addresses and node ports of UDP that have backends.
-fn targets(frontends: &[Frontend]) -> BTreeMap<StaleFlow, BTreeSet<SocketAddr>> {
-    let mut targets = BTreeMap::<_, BTreeSet<_>>::new();
-    for frontend in frontends.iter().filter(|frontend| frontend.port.protocol == Protocol::Udp) {
-        let Frontend { port, cluster, external, internal, outside, anywhere, .. } = frontend;
-        for (addresses, node_port, backends) in [
-            (cluster, None, internal),
-            (external, port.node_port, outside),
-            (external, port.node_port, anywhere),
-        ] {
-            let Backends::To(backends) = backends else { continue };
-            let addresses =
-                addresses.iter().map(|address| (Some(SocketAddr::new(*address, port.port)), None));
-            for (frontend, node_port) in addresses.chain(node_port.map(|port| (None, Some(port)))) {
-                targets.entry(StaleFlow { frontend, node_port, backend: None }).or_default().extend(backends);
-            }
+/// Adds the addresses and the node port of a frontend for UDP, if they have backends.
+fn add_targets(targets: &mut UdpBackends, frontend: Option<&Frontend>) {
+    let Some(frontend) = frontend.filter(|frontend| frontend.port.protocol == Protocol::Udp) else { return };
+    let Frontend { port, cluster, external, internal, outside, anywhere, .. } = frontend;
+
+    for (addresses, node_port, backends) in
+        [(cluster, None, internal), (external, port.node_port, outside), (external, port.node_port, anywhere)]
+    {
+        let Backends::To(backends) = backends else { continue };
+        let addresses =
+            addresses.iter().map(|address| UdpTarget::Address(SocketAddr::new(*address, port.port)));
+        let node_port = node_port.map(|port| UdpTarget::NodePort(frontend.family, port));
+
+        for target in addresses.chain(node_port) {
+            targets.entry(target).or_default().extend(backends);
         }
     }
-    targets
 }

@@ -3,14 +3,14 @@
 //!
 //! Upstream: `pkg/proxy/conntrack`.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
 use super::netlink::{Body, Netlink, Request, attribute};
-use crate::diff::StaleFlow;
+use crate::diff::{UdpBackends, UdpTarget};
+use crate::model::Family;
 
 const GET: u16 = 1 << 8 | 1;
 const DELETE: u16 = 1 << 8 | 2;
@@ -34,28 +34,28 @@ const DESTINATION: [u16; 3] = [2, 4, 3];
 const ORIGINAL_FLAGS: u16 = 1;
 const BY_PROTOCOL: u32 = 1 << 3;
 
-/// Deletes the flows that any of `stale` selects, in the network namespace of the calling thread. A failure is only logged,
+/// Deletes the flows that end at other backends than the `valid` ones, in the network namespace of the calling thread. A failure is only logged,
 /// because the rules are right for new flows.
-pub(crate) async fn delete_flows(stale: BTreeSet<StaleFlow>) {
-    if stale.is_empty() {
+pub(crate) async fn delete_flows(valid: UdpBackends) {
+    if valid.is_empty() {
         return;
     }
     let deleting = async {
         let mut netfilter = Netlink::open(NETLINK_NETFILTER)?;
-        tokio::task::spawn_blocking(move || delete(&mut netfilter, &stale)).await?
+        tokio::task::spawn_blocking(move || delete(&mut netfilter, &valid)).await?
     };
     if let Err(error) = deleting.await {
         tracing::warn!(%error, "failed to delete UDP flows, which keep their removed backends");
     }
 }
 
-fn delete(netfilter: &mut Netlink, stale: &BTreeSet<StaleFlow>) -> io::Result<()> {
+fn delete(netfilter: &mut Netlink, valid: &UdpBackends) -> io::Result<()> {
     for family in FAMILIES {
         let udp = Body::default().nested(TRANSPORT, &Body::default().with(PROTOCOL, &[UDP]));
         let filter = Body::default().number(ORIGINAL_FLAGS, BY_PROTOCOL);
         let Body(body) = Body::new(&[family, 0, 0, 0]).nested(ORIGINAL, &udp).nested(FILTER, &filter);
         let flows = netfilter.query(&Request { kind: GET, flags: 0, body }, true)?;
-        let selected = flows.into_iter().filter(|flow| is_selected(flow, stale).unwrap_or(false));
+        let selected = flows.into_iter().filter(|flow| is_stale(flow, valid).unwrap_or(false));
         let requests: Vec<Request> = selected.map(|body| Request { kind: DELETE, flags: 0, body }).collect();
         let mut errors = netfilter.send_requests(&requests)?.into_iter().filter_map(Result::err);
         // A flow may have ended since it was listed.
@@ -65,16 +65,21 @@ fn delete(netfilter: &mut Netlink, stale: &BTreeSet<StaleFlow>) -> io::Result<()
 }
 
 /// `None` if the flow is not one of UDP.
-fn is_selected(flow: &[u8], stale: &BTreeSet<StaleFlow>) -> Option<bool> {
+fn is_stale(flow: &[u8], valid: &UdpBackends) -> Option<bool> {
     let attributes = flow.get(HEADER_BYTES..)?;
-    let frontend = udp_end(attribute(attributes, ORIGINAL)?, DESTINATION)?;
-    let backend = udp_end(attribute(attributes, REPLY)?, SOURCE)?;
-    let targets = [(Some(frontend), None), (None, Some(frontend.port()))];
-    Some(targets.into_iter().any(|(frontend, node_port)| {
-        [Some(backend), None]
-            .into_iter()
-            .any(|backend| stale.contains(&StaleFlow { frontend, node_port, backend }))
-    }))
+    let original = attribute(attributes, ORIGINAL)?;
+    let reply = attribute(attributes, REPLY)?;
+    let frontend = udp_end(original, DESTINATION)?;
+    let backend = udp_end(reply, SOURCE)?;
+
+    if let Some(backends) = valid.get(&UdpTarget::Address(frontend)) {
+        return Some(!backends.contains(&backend));
+    }
+
+    // A pod may send to a port with the same number on another machine. That flow must keep its source port.
+    let is_leaving = frontend == backend && udp_end(original, SOURCE) != udp_end(reply, DESTINATION);
+    let backends = valid.get(&UdpTarget::NodePort(Family::of(frontend.ip()), frontend.port()));
+    Some(!is_leaving && backends.is_some_and(|backends| !backends.contains(&backend)))
 }
 
 fn udp_end(direction: &[u8], [v4, v6, port]: [u16; 3]) -> Option<SocketAddr> {

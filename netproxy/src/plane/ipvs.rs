@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{InSync, Plane};
 use crate::compile::ipvs::{Command, Ledger, Objects, base, objects};
 use crate::compile::nftables::{Networks, TABLE, TableObjects, Transaction, ipvs_exceptions};
-use crate::diff::{Change, FrontendKey, stale_flows};
+use crate::diff::{Change, FrontendKey, udp_backends};
 use crate::kernel::{Ipvs, Nft, Watch, delete_flows};
 use crate::model::{Frontend, ServiceId};
 
@@ -112,6 +112,39 @@ impl IpvsPlane {
         frontends.iter().filter(|frontend| families.contains(&frontend.family)).cloned().collect()
     }
 
+    /// Records changes in the ledger, and returns their commands.
+    fn commands(&mut self, changes: &[Change]) -> Vec<Command> {
+        let mut transitions = Vec::new();
+        let mut former_servers = BTreeMap::new();
+        for change in changes {
+            let mut old = self.objects(change.old.as_slice());
+            let servers = std::mem::take(&mut old.servers);
+            former_servers.extend(servers.into_iter().map(|(key, server)| ((&change.service, key), server)));
+            transitions.push((&change.service, old, self.objects(change.new.as_slice())));
+        }
+
+        // A node port passes to another frontend when the Service's port changes. It keeps its connections.
+        for (service, old, new) in &mut transitions {
+            for key in new.servers.keys() {
+                old.servers.extend(former_servers.remove(&(*service, *key)).map(|server| (*key, server)));
+            }
+        }
+
+        // All other virtual servers are released before any is taken, because one can pass to another Service.
+        let mut commands = Vec::new();
+        for ((service, key), server) in former_servers {
+            let released = Objects { servers: [(key, server)].into(), ..Objects::default() };
+            commands.extend(self.ledger.change(service, &released, &Objects::default()));
+        }
+
+        // Removals are last, so that an address that passes to another port stays on the device.
+        transitions.sort_by_key(|(_, _, new)| new.elements.is_empty());
+        for (service, old, new) in transitions {
+            commands.extend(self.ledger.change(service, &old, &new));
+        }
+        commands
+    }
+
     fn rules(&self, changes: &[Change]) -> Transaction {
         let mut transaction = Transaction::new(TABLE);
         for networks in &self.networks {
@@ -206,35 +239,20 @@ impl Plane for IpvsPlane {
         self.kernel.commit(&transaction).await?;
         self.execute(&commands)?;
         changes.iter().for_each(|change| self.record_node_ports(change));
+        delete_translated_flows(changes).await;
         self.in_sync.confirm();
         Ok(())
     }
 
     async fn change(&mut self, changes: &[Change]) -> io::Result<()> {
         self.in_sync.begin();
-        let (mut commands, mut later) = (Vec::new(), Vec::new());
-        for change in changes {
-            let (old, new) = (self.objects(change.old.as_slice()), self.objects(change.new.as_slice()));
-            // All virtual servers are released before any is taken, because one can pass to another Service.
-            let mut kept = old.clone();
-            kept.servers.retain(|key, _| new.servers.contains_key(key));
-            commands.extend(self.ledger.change(&change.service, &old, &kept));
-            later.push((&change.service, kept, new));
-            self.record_node_ports(change);
-        }
-        // Removals are last, so that an address that passes to another port stays on the device.
-        later.sort_by_key(|(_, _, new)| new.elements.is_empty());
-        for (service, kept, new) in later {
-            commands.extend(self.ledger.change(service, &kept, &new));
-        }
+        let commands = self.commands(changes);
+        changes.iter().for_each(|change| self.record_node_ports(change));
+
         let rules = self.rules(changes);
         self.kernel.commit(&rules).await?;
         self.execute(&commands)?;
-        let is_translated =
-            |frontend: &Frontend| frontend.foreign().next().is_some() || frontend.external_local;
-        let translated =
-            changes.iter().filter(|change| change.old.iter().chain(&change.new).any(is_translated));
-        delete_flows(translated.flat_map(stale_flows).collect()).await;
+        delete_translated_flows(changes).await;
         self.in_sync.confirm();
         Ok(())
     }
@@ -278,4 +296,13 @@ impl Plane for IpvsPlane {
     fn sent_bytes(&self) -> u64 {
         self.kernel.sent_bytes()
     }
+}
+
+/// IPVS ends the flows to its own removed backends, but not those that nftables has translated.
+async fn delete_translated_flows(changes: &[Change]) {
+    let is_translated = |frontend: &Frontend| frontend.foreign().next().is_some() || frontend.external_local;
+    let translated = changes.iter().filter(|change| change.old.iter().chain(&change.new).any(is_translated));
+
+    let backends = udp_backends(translated);
+    delete_flows(backends).await;
 }

@@ -8,7 +8,7 @@ use crate::compile::nftables::{
     ANNOUNCED, CLUSTER_IPS, Element, Field, LOOPS, Networks, TABLE, TableObjects, Transaction, base,
     table_objects,
 };
-use crate::diff::{Change, stale_flows};
+use crate::diff::{Change, udp_backends};
 use crate::kernel::{Nft, Tables, delete_flows};
 use crate::model::Frontend;
 
@@ -79,7 +79,7 @@ impl NftablesPlane {
             transaction.change(networks.family, &old, &new);
         }
         self.tables.commit(&transaction).await?;
-        delete_flows(changes.iter().flat_map(stale_flows).collect()).await;
+        delete_flows(udp_backends(changes)).await;
         self.in_sync.confirm();
         Ok(())
     }

@@ -182,9 +182,9 @@ impl Backlog {
         if change.new.is_none() || (is_wanted && step.size < 4 * STEP_SIZE) {
             return Some(change);
         }
-        let Change { service, old, new, is_known, .. } = change;
-        self.put(Change { service: id, key, old: None, new, is_known });
-        Some(Change { service, key, old, new: None, is_known })
+        let Change { service, old, new, .. } = change;
+        self.put(Change { service: id, key, old: None, new });
+        Some(Change { service, key, old, new: None })
     }
 
     fn put(&mut self, change: Change) {

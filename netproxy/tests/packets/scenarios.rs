@@ -27,6 +27,11 @@ pub fn run<P: TestedPlane>(net: &Net, proxied: &mut Proxied<'_, P>) -> Vec<Strin
             ),
             ("datagrams reach new backends", datagrams_reach_new_backends(net, proxied, family)),
             ("datagrams keep a backend", datagrams_keep_a_remaining_backend(net, proxied, family)),
+            ("datagrams follow a missed change", datagrams_follow_a_missed_change(net, proxied, family)),
+            (
+                "a node port keeps connections",
+                a_node_port_outlasts_a_change_of_the_port(net, proxied, family),
+            ),
             ("two Services want one address", one_service_gets_an_address(net, proxied, family)),
             ("a port is used again", a_port_reaches_a_service_and_then_its_backend(net, proxied, family)),
             ("affinity ends", affinity_ends(net, proxied, family)),
@@ -189,6 +194,47 @@ fn datagrams_keep_a_remaining_backend<P: TestedPlane>(
         }
     }
     Ok(())
+}
+
+/// A UDP flow leaves a backend that was removed while the proxy was stopped.
+fn datagrams_follow_a_missed_change<P: TestedPlane>(
+    net: &Net,
+    proxied: &mut Proxied<'_, P>,
+    family: Family,
+) -> Result<(), String> {
+    proxied.set("a");
+    let mut flows = Vec::new();
+    for to in ["cluster", "nodeport", "external"] {
+        let flow = net
+            .inside("client", || Datagrams::open(net.destination(to, family)))
+            .map_err(|error| outcome(&error))?;
+        expect(&flow.exchange().map_err(|error| outcome(&error))?.letter, "a")?;
+        flows.push(flow);
+    }
+
+    proxied.change_while_stopped("b");
+    proxied.restart();
+
+    for flow in flows {
+        let reply = (0..DATAGRAMS_LOST_MAX).find_map(|_| flow.exchange().ok());
+        expect(&reply.ok_or("no reply")?.letter, "b")?;
+    }
+    Ok(())
+}
+
+/// IPVS mode once removed the virtual server of the node port, and added it again.
+fn a_node_port_outlasts_a_change_of_the_port<P: TestedPlane>(
+    net: &Net,
+    proxied: &mut Proxied<'_, P>,
+    family: Family,
+) -> Result<(), String> {
+    proxied.set("a");
+    let to = net.destination("nodeport", family);
+    let mut connection = net.inside("client", || Connection::open(to)).map_err(|error| outcome(&error))?;
+
+    proxied.set("b other-port");
+
+    expect(&connection.exchange().map_err(|error| outcome(&error))?.letter, "a")
 }
 
 /// Client affinity ends after the timeout of the Service.

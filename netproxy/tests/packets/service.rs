@@ -52,11 +52,14 @@ pub fn objects(net: &Net, words: &str) -> (Service, Slice) {
         },
         balancer: balancer.to_vec(),
         source_ranges,
-        ports: ports(match () {
-            () if has("ingress") => PORT,
-            () if has("low-port") => LOW_NODE_PORT,
-            () => NODE_PORT,
-        }),
+        ports: ports(
+            if has("other-port") { SERVICE_PORT + 1 } else { SERVICE_PORT },
+            match () {
+                () if has("ingress") => PORT,
+                () if has("low-port") => LOW_NODE_PORT,
+                () => NODE_PORT,
+            },
+        ),
         hosted: if has("hosted") {
             to("hosted").into_iter().chain(FAMILIES.map(|family| net.address("client", family))).collect()
         } else if has("outer") {
@@ -87,11 +90,11 @@ pub fn objects(net: &Net, words: &str) -> (Service, Slice) {
     (service, Slice { service: id(), name: "web-1".into(), endpoints: endpoints.collect() })
 }
 
-fn ports(node_port: u16) -> Vec<Port> {
+fn ports(number: u16, node_port: u16) -> Vec<Port> {
     let port = |protocol: Protocol| Port {
         name: protocol.name().into(),
         protocol,
-        port: SERVICE_PORT,
+        port: number,
         node_port: Some(node_port),
     };
     vec![port(Protocol::Tcp), port(Protocol::Udp), port(Protocol::Sctp)]
