@@ -1,0 +1,17 @@
+//! Enforces the NetworkPolicies of one node: `KUBECONFIG=FILE policies NODE`.
+//!
+//! The hosts in tests/proxy run this beside `kontiki proxy`. They have no container runtime, and so no node agent.
+
+use std::error::Error;
+
+use netproxy::model::Family;
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let node = std::env::args().nth(1).ok_or("usage: policies NODE")?;
+    let client = runtime::Client::new(kube::Client::try_default().await?);
+
+    let (_gate, enforcing) = netproxy::policy::enforce(client, node, vec![Family::V4, Family::V6]);
+    enforcing.await;
+    Ok(())
+}
