@@ -6,7 +6,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Sequence
 
 from report import say
 
@@ -15,7 +15,7 @@ PASSED = re.compile(r'\s*PASS \[[^]]*\] \(\s*(\d+)/(\d+)\)')
 
 
 @contextlib.contextmanager
-def heartbeat(state: Callable[[], str]) -> Iterator[None]:
+def heartbeat(state: Callable[[], str]) -> Generator[None]:
     began = time.monotonic()
     ended = threading.Event()
 

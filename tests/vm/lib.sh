@@ -187,3 +187,17 @@ policy_holds() {
     shows 'left sees *' get outside 10.0.0.11:30081
     shows "right sees $(address left)" get left to-right
 }
+
+# run_suite OPTION…: runs upstream's e2e tests with these options of ginkgo.
+run_suite() {
+    step "the suite runs"
+    ./ginkgo --timeout=6h --keep-going --no-color --silence-skips -v "$@" ./e2e.test -- \
+        --provider=skeleton --minStartupPods=-1 --disable-log-dump --num-nodes=2 --kubeconfig="$KUBECONFIG" \
+        --kubectl-path=/usr/local/bin/kubectl 2>&1 | tee suite.log |
+        # The name and the result of each test, and the reasons of failures.
+        grep --line-buffered -E '^\[sig-|^• |^Ran |^SUCCESS|^FAIL!|\[(FAILED|SKIPPED)\]'
+    grep -q '^SUCCESS' suite.log || fail "the suite has failed; KONTIKI_VM_KEEP keeps the disk with /story/suite.log"
+}
+
+# is_open PLACE ADDRESS:PORT
+is_open() { on "$1" socat -u /dev/null "TCP:$2,connect-timeout=3"; }

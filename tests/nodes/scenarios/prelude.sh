@@ -95,6 +95,9 @@ site() {
 # change OBJECT SPEC: changes fields of an object.
 change() { kubectl patch "$1" --type merge -p "spec: $2" >/dev/null; }
 
+# A kernel without a module for IPVS would silently test the other mode.
+[ -z "${KONTIKI_TEST_PROXY_MODE:-}" ] || shows "$KONTIKI_TEST_PROXY_MODE" on server-0 curl -s --noproxy '*' 127.0.0.1:10249/proxyMode
+
 # With KONTIKI_TEST_NO_LOOP, the hosts cannot open /dev/loop-control until they are restarted.
 for host in ${KONTIKI_TEST_NO_LOOP:+*/kontiki.pid}; do
     on "${host%/*}" sh -c 'touch /run/no-loop && mount --bind -o ro /run/no-loop /dev/loop-control'
