@@ -281,7 +281,10 @@ impl Cgroups {
 
     /// Creates a cgroup and its parents if they are missing, and sets its limits.
     async fn apply(&self, path: &str, limits: &Limits) -> io::Result<()> {
-        if self.names.driver == Driver::Systemd {
+        let is_slice = self.names.driver == Driver::Systemd;
+        let limits = if is_slice { &systemd::storable(limits) } else { limits };
+
+        if is_slice {
             // systemd would overwrite limits that it does not know.
             systemd::set(names::unit(path), limits, self.host.is_v2).await?;
         }

@@ -16,6 +16,15 @@ pub(super) async fn set(unit: &str, limits: &Limits, is_v2: bool) -> io::Result<
     call(&update(unit, &properties)).await.map_err(|_| error)
 }
 
+/// Rounds the CPU limit up to a whole percent, as runc does for containers. systemd stores no fractions, so `daemon-reload` could
+/// otherwise lower the limit of a pod below that of its container.
+pub(super) fn storable(limits: &Limits) -> Limits {
+    const PERCENT_US: i64 = CPU_PERIOD_US / 100;
+
+    let cpu_quota = limits.cpu_quota.map(|quota| quota + (-quota).rem_euclid(PERCENT_US));
+    Limits { cpu_quota, ..limits.clone() }
+}
+
 /// Removes a slice.
 pub(super) async fn stop(unit: &str) -> io::Result<()> {
     call(&["StopUnit", "ss", unit, "replace"].map(str::to_owned)).await
@@ -114,5 +123,14 @@ mod tests {
         let words = start("kubepods.slice", &properties(&Limits::default(), true));
         assert_eq!(words[..5].join(" "), "StartTransientUnit ssa(sv)a(sa(sv)) kubepods.slice replace 5");
         assert_eq!(words.len(), 5 + 5 * 3 + 1);
+    }
+
+    #[test]
+    fn a_quota_is_rounded_up_to_a_percent_of_a_cpu() {
+        for (quota, stored) in [(1_400, 2_000), (50_000, 50_000)] {
+            let limits = Limits { cpu_quota: Some(quota), ..Limits::default() };
+
+            assert_eq!(storable(&limits).cpu_quota, Some(stored));
+        }
     }
 }

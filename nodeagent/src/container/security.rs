@@ -198,7 +198,8 @@ pub fn of_container(
     if own.run_as_non_root.or(shared.run_as_non_root) == Some(true) {
         check_non_root(user, image, container, pod)?;
     }
-    let image_user = image.and_then(|image| image.uid.as_ref()).map(|uid| uid.value);
+    // An image that names no user runs as root. The runtime accepts a group only beside a user.
+    let image_user = image.map(|image| image.uid.as_ref().map_or(0, |uid| uid.value));
     let image_name = image.map(|image| image.username.clone()).unwrap_or_default();
     let privileged = own.privileged == Some(true);
     let unmasked = privileged || own.proc_mount.as_deref() == Some("Unmasked");
@@ -455,5 +456,19 @@ mod tests {
         let paths = masked_paths(cpus.path());
 
         assert_eq!(paths[MASKED_PATHS.len()..], [counters.display().to_string()]);
+    }
+
+    #[test]
+    fn run_as_group_applies_to_an_image_without_a_user() {
+        let pod = json!({"spec": {"containers": [{"name": "c", "securityContext": {"runAsGroup": 3000}}]}});
+        let pod: Pod = json_tree::from_value(pod).unwrap();
+        let container = &spec::main_containers(&pod)[0];
+
+        let context =
+            of_container(&pod, container, Some(&Image::default()), node(false), &Isolation::default())
+                .unwrap();
+
+        assert_eq!(context.run_as_user, Some(Int64Value { value: 0 }));
+        assert_eq!(context.run_as_group, Some(Int64Value { value: 3000 }));
     }
 }
