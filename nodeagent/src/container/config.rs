@@ -27,7 +27,7 @@ pub struct ConfigInputs<'a> {
     pub resources: LinuxContainerResources,
     /// Name of the node that owns the container.
     pub node_name: &'a str,
-    pub seccomp: security::Seccomp<'a>,
+    pub security: security::NodeSecurity<'a>,
     /// Id of the container whose processes an ephemeral container sees.
     pub target: Option<String>,
     pub isolation: &'a Isolation,
@@ -46,7 +46,7 @@ pub fn config(
         .map(|(key, value)| KeyValue { key: key.clone(), value: value.clone().into_bytes() });
     let (image, isolation) = (Some(config_inputs.image), config_inputs.isolation);
     let mut security_context =
-        security::of_container(pod, container, image, config_inputs.seccomp, isolation)?;
+        security::of_container(pod, container, image, config_inputs.security, isolation)?;
     if let (Some(target), Some(namespaces)) = (config_inputs.target, &mut security_context.namespace_options)
     {
         security::join(namespaces, target);

@@ -36,17 +36,18 @@ const MASKED_PATHS: [&str; 12] = [
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
-const CPU_DIRECTORY: &str = "/sys/devices/system/cpu";
 /// Paths that an unprivileged container can read but not write.
 const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// The settings of the node for seccomp.
+/// What the node adds to the security context of a container.
 #[derive(Debug, Clone, Copy)]
-pub struct Seccomp<'a> {
+pub struct NodeSecurity<'a> {
     /// Directory of the profiles that `type: Localhost` refers to.
-    pub directory: &'a Path,
+    pub seccomp_directory: &'a Path,
     /// Whether a container without a profile gets that of the runtime.
-    pub is_default: bool,
+    pub has_seccomp_default: bool,
+    /// Paths to mask that only some hosts have.
+    pub masked_paths: &'a [String],
 }
 
 fn pod_context(pod: &Pod) -> PodSecurityContext {
@@ -189,7 +190,7 @@ pub fn of_container(
     pod: &Pod,
     container: &Container,
     image: Option<&Image>,
-    node: Seccomp<'_>,
+    node: NodeSecurity<'_>,
     isolation: &Isolation,
 ) -> Result<LinuxContainerSecurityContext, String> {
     let (shared, own) = (pod_context(pod), own_context(container));
@@ -225,7 +226,7 @@ pub fn of_container(
         apparmor,
         apparmor_profile,
         no_new_privs: own.allow_privilege_escalation == Some(false),
-        masked_paths: if unmasked { Vec::new() } else { masked_paths(Path::new(CPU_DIRECTORY)) },
+        masked_paths: if unmasked { Vec::new() } else { masked_paths(node) },
         readonly_paths: if unmasked { Vec::new() } else { READONLY_PATHS.map(str::to_owned).into() },
         seccomp: Some(seccomp(
             own.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref()),
@@ -235,17 +236,9 @@ pub fn of_container(
     })
 }
 
-/// Adds the counters of thermal throttling, from which a container could infer what others compute.
-fn masked_paths(cpu_directory: &Path) -> Vec<String> {
-    let mut paths: Vec<String> = MASKED_PATHS.map(str::to_owned).into();
-
-    for cpu in std::fs::read_dir(cpu_directory).into_iter().flatten().flatten() {
-        let counters = cpu.path().join("thermal_throttle");
-        if counters.exists() {
-            paths.push(counters.display().to_string());
-        }
-    }
-    paths
+fn masked_paths(node: NodeSecurity<'_>) -> Vec<String> {
+    let everywhere = MASKED_PATHS.map(str::to_owned);
+    everywhere.into_iter().chain(node.masked_paths.iter().cloned()).collect()
 }
 
 fn check_non_root(
@@ -291,18 +284,18 @@ fn check_non_root(
 fn seccomp(
     wanted: Option<&SeccompProfile>,
     privileged: bool,
-    node: Seccomp<'_>,
+    node: NodeSecurity<'_>,
 ) -> Result<SecurityProfile, String> {
     if privileged {
         return Ok(profile(ProfileType::Unconfined));
     }
     match wanted.map(|wanted| (wanted.type_.as_str(), wanted.localhost_profile.as_deref())) {
-        None if node.is_default => Ok(profile(ProfileType::RuntimeDefault)),
+        None if node.has_seccomp_default => Ok(profile(ProfileType::RuntimeDefault)),
         None | Some(("Unconfined", _)) => Ok(profile(ProfileType::Unconfined)),
         Some(("RuntimeDefault", _)) => Ok(profile(ProfileType::RuntimeDefault)),
         Some(("Localhost", Some(file))) if !file.is_empty() => Ok(SecurityProfile {
             profile_type: ProfileType::Localhost.into(),
-            localhost_ref: node.directory.join(file).to_string_lossy().into_owned(),
+            localhost_ref: node.seccomp_directory.join(file).to_string_lossy().into_owned(),
         }),
         Some(("Localhost", _)) => {
             Err("localhostProfile must be set if seccompProfile type is Localhost.".to_owned())
@@ -316,8 +309,12 @@ mod tests {
     use super::*;
     use json_tree::{Value, json};
 
-    fn node(is_default: bool) -> Seccomp<'static> {
-        Seccomp { directory: Path::new("/seccomp"), is_default }
+    fn node(is_default: bool) -> NodeSecurity<'static> {
+        NodeSecurity {
+            seccomp_directory: Path::new("/seccomp"),
+            has_seccomp_default: is_default,
+            masked_paths: &[],
+        }
     }
 
     #[test]
@@ -447,15 +444,14 @@ mod tests {
     }
 
     #[test]
-    fn the_counters_of_thermal_throttling_are_masked_where_they_exist() {
-        let cpus = tempfile::tempdir().unwrap();
-        let counters = cpus.path().join("cpu1/thermal_throttle");
-        std::fs::create_dir_all(&counters).unwrap();
-        std::fs::create_dir(cpus.path().join("cpu0")).unwrap();
+    fn the_masked_paths_include_those_of_the_node() {
+        let pod: Pod = json_tree::from_value(json!({"spec": {"containers": [{"name": "c"}]}})).unwrap();
+        let counters = ["/sys/devices/system/cpu/cpu0/thermal_throttle".to_owned()];
+        let node = NodeSecurity { masked_paths: &counters, ..node(false) };
 
-        let paths = masked_paths(cpus.path());
+        let context = of_container(&pod, &spec::main_containers(&pod)[0], None, node, &Isolation::default());
 
-        assert_eq!(paths[MASKED_PATHS.len()..], [counters.display().to_string()]);
+        assert_eq!(context.unwrap().masked_paths[MASKED_PATHS.len()..], counters);
     }
 
     #[test]

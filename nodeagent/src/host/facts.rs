@@ -27,6 +27,8 @@ pub struct HostFacts {
     pub machine: Machine,
     /// Bytes by the name of the resource, such as `hugepages-2Mi`.
     pub huge_pages: BTreeMap<String, u64>,
+    /// The directories that count thermal throttling. From them, a container could infer what others compute.
+    pub thermal_counters: Vec<String>,
     pub machine_id: String,
     /// UUID of the mainboard, or the machine id if there is none.
     pub system_uuid: String,
@@ -65,6 +67,7 @@ impl HostFacts {
             reserved_cpus,
             machine,
             huge_pages: huge_pages(Path::new("/sys/kernel/mm/hugepages")),
+            thermal_counters: thermal_counters(Path::new("/sys/devices/system/cpu")),
             system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
             machine_id,
             boot_id: line("/proc/sys/kernel/random/boot_id"),
@@ -103,6 +106,13 @@ impl HostFacts {
             pod_pids_max: Some(options.kubelet.pod_pids_limit).filter(|limit| *limit > 0),
         }
     }
+}
+
+fn thermal_counters(cpu_directory: &Path) -> Vec<String> {
+    let cpus = std::fs::read_dir(cpu_directory).into_iter().flatten().flatten();
+    let counters = cpus.map(|cpu| cpu.path().join("thermal_throttle"));
+
+    counters.filter(|path| path.exists()).map(|path| path.display().to_string()).collect()
 }
 
 /// The static policy keeps at least one CPU for the containers that share CPUs.
@@ -194,5 +204,15 @@ mod tests {
         assert!(pinning.unwrap().status.success());
 
         assert_eq!(HostFacts::read(&options).cpu_millis, unpinned);
+    }
+
+    #[test]
+    fn only_some_cpus_count_thermal_throttling() {
+        let cpus = tempfile::tempdir().unwrap();
+        let counters = cpus.path().join("cpu1/thermal_throttle");
+        std::fs::create_dir_all(&counters).unwrap();
+        std::fs::create_dir(cpus.path().join("cpu0")).unwrap();
+
+        assert_eq!(thermal_counters(cpus.path()), [counters.display().to_string()]);
     }
 }

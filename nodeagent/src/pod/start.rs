@@ -13,7 +13,7 @@ use super::round::{Round, START_RETRY, Update};
 use super::{env_files, isolation, pull, stop};
 use crate::container::env::{self, Environment, Sources};
 use crate::container::isolation::Isolation;
-use crate::container::security::Seccomp;
+use crate::container::security::NodeSecurity;
 use crate::container::{config, files, sandbox};
 use crate::events::Severity;
 use crate::hardware::{claims, cpusets, grant};
@@ -250,7 +250,11 @@ fn describe(
         mounts: volumes::may_hang(|| mounts(round, container, attempt, inputs))?,
         resources: resources::container_resources(&round.pod, container, shared.cgroups.host()),
         node_name: &shared.options.node_name,
-        seccomp: Seccomp { directory: &seccomp_dir, is_default: shared.options.kubelet.seccomp_default },
+        security: NodeSecurity {
+            seccomp_directory: &seccomp_dir,
+            has_seccomp_default: shared.options.kubelet.seccomp_default,
+            masked_paths: &shared.facts.thermal_counters,
+        },
         target: target(round, container)?,
         isolation: inputs.isolation,
     };
