@@ -233,20 +233,9 @@ pub(super) fn spawn(
     options.renewed_tls = clients.renewed;
     options.moved_server = clients.moved_server;
     options.metrics = metrics.agent.clone();
-    let shutdown = HostShutdown::default();
-    options.host_stopping = shutdown.begun.clone();
-    let running = shutdown.ended.clone().drop_guard();
-    let (cancel, failure) = (stop.clone(), failed.clone());
-    let agent_client = clients.agent.clone();
-    tasks.spawn(async move {
-        let _running = running;
-        let start = |stop| nodeagent::run(clients.agent.clone(), options.clone(), POD_RULES, stop);
-        if let Some(Err(error)) = restarting("node-agent", cancel, start).await {
-            report(&failure, Failure::new(Code::Other, "the node agent failed").why(causes(&error))).await;
-        }
-    });
+    let shutdown = spawn_agent(tasks, clients.agent.clone(), options, stop.clone(), failed.clone());
     if node.cni_conf_dir.is_some() {
-        let routes = route_options(&node, cluster, agent_client, verdict.clone());
+        let routes = route_options(&node, cluster, clients.agent, verdict.clone());
         spawn_routes(tasks, clients.proxy.clone(), routes, stop);
     }
     if clients.is_separate {
@@ -270,6 +259,27 @@ pub(super) fn spawn(
     };
     tasks.spawn(run_proxy(clients.proxy, options, stop.clone(), failed));
     Ok(shutdown)
+}
+
+fn spawn_agent(
+    tasks: &mut JoinSet<()>,
+    client: kube::Client,
+    mut options: nodeagent::Options,
+    stop: CancellationToken,
+    failed: mpsc::Sender<Failure>,
+) -> HostShutdown {
+    let shutdown = HostShutdown::default();
+    options.host_stopping = shutdown.begun.clone();
+    let running = shutdown.ended.clone().drop_guard();
+
+    tasks.spawn(async move {
+        let _running = running;
+        let start = |stop| nodeagent::run(client.clone(), options.clone(), POD_RULES, stop);
+        if let Some(Err(error)) = restarting("node-agent", stop, start).await {
+            report(&failed, Failure::new(Code::Other, "the node agent failed").why(causes(&error))).await;
+        }
+    });
+    shutdown
 }
 
 /// `client` has the permissions of the node agent.

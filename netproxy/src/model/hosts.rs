@@ -27,6 +27,9 @@ pub const KONTIKI_PORTS: [(Protocol, u16); 8] = [
 /// The port of WireGuard. It is reserved only if the cluster encrypts, because many users run a VPN behind a Service.
 pub const WIREGUARD_PORT: u16 = 51_820;
 
+/// Far more endpoints than the API of one cluster has while a proxy runs.
+const SERVERS_MAX: usize = 256;
+
 /// What the flags of this host and the settings of its cluster keep from Services.
 #[derive(Debug, Default, Clone)]
 pub struct Reservations {
@@ -122,7 +125,8 @@ impl Hosts {
     ///
     /// None is removed: a server that is down leaves the list, and needs its ports to return.
     pub(super) fn add_servers(&mut self, servers: impl Iterator<Item = SocketAddr>) -> Vec<IpAddr> {
-        servers.filter(|server| self.servers.insert(*server)).map(|server| server.ip()).collect()
+        let added = servers.filter(|server| self.servers.len() < SERVERS_MAX && self.servers.insert(*server));
+        added.map(|server| server.ip()).collect()
     }
 
     /// Whether an address is that of a host.
