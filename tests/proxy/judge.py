@@ -110,7 +110,7 @@ class Judge:
                 return rule
             if len({outcome.host for outcome in outcomes if outcome.port in sticky_ports}) > 1:
                 return 'a client with affinity has several backends'
-            if mode == 'kube-proxy' and rules.is_from_remote_pod(self.step, probe):
+            if mode == 'kube-proxy' and rules.differs_from_kube_proxy(self.step, probe):
                 continue
             comparable.add(frozenset(one.port if one.port in sticky_ports or is_closed else one for one in outcomes))
 

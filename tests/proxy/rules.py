@@ -81,10 +81,25 @@ def node_port_backends(service: Service, probe: Probe) -> set[str]:
     return usable(service) if probe.sender in NODE_OF_POD and not local else local
 
 
-def is_from_remote_pod(step: Step, probe: Probe) -> bool:
-    """kube-proxy loses the responses if such a request goes on to a backend that is not on the addressed node."""
-    is_local = any(one.is_external_local and one.node_port == probe.port for one in step.services)
-    return is_local and NODE_OF_POD.get(probe.sender) not in (None, owner(probe.to))
+def differs_from_kube_proxy(step: Step, probe: Probe) -> bool:
+    """The deliberate differences that objects without conflicts show; see tests/ledger/service-proxy.tsv."""
+    is_remote_pod = NODE_OF_POD.get(probe.sender) not in (None, owner(probe.to))
+    has_policy = step.policy is not None and step.policy.pod == probe.sender
+
+    for service in step.services:
+        # kube-proxy loses the responses of a backend that is not on the addressed node.
+        if probe.port == service.node_port and service.is_external_local and is_remote_pod:
+            return True
+        if probe.port != service.port:
+            continue
+
+        # It admits another machine that has an address of the load balancer, although no source range names it.
+        if service.source_ranges and probe.sender in service.status:
+            return True
+        # It refuses at the address of a node. Kontiki leaves that to the node, and a policy may stop the way there.
+        if probe.to in NODES and not usable(service) and has_policy:
+            return True
+    return False
 
 
 def usable(service: Service, node: str | None = None) -> set[str]:
