@@ -19,11 +19,12 @@ kubectl taint node agent-0 dedicated- >/dev/null
 [ -z "$(leftovers)" ]
 shows '*no such node in this cluster: other*' ends 6 checks --node other
 
-# A firewall on agent-0 drops the packets to and from the pods of other nodes, and the queries of its own.
+# A firewall on agent-0 drops the packets to and from the pods of other nodes, and the queries of its own. IPVS translates the port
+# of a query only after the firewall has seen it.
 on agent-0 nft -f - <<'END'
 table inet broken {
     chain forward { type filter hook forward priority -10; iifname != "cni0" tcp dport 8080 drop; oifname != "cni0" tcp dport 8080 drop; }
-    chain input { type filter hook input priority -10; iifname "cni0" udp dport 10053 drop; }
+    chain input { type filter hook input priority -10; iifname "cni0" udp dport { 53, 10053 } drop; }
 }
 END
 # The pods cannot succeed, so this command still runs when the signal arrives.
