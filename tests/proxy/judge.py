@@ -47,7 +47,7 @@ class Judge:
         """Writes the step, and after it a Service whose new port shows that a node has applied everything."""
         self.steps_played += 1
         port = 1000 + self.steps_played % 1000
-        marker = Service(SERVICES, f'cluster {SERVICES}', port=port, endpoints=(('one', 'ready'), ('two', 'ready')))
+        marker = Service(SERVICES, f'cluster {SERVICES}', port=port, endpoints=(('a', 'ready'), ('c', 'ready')))
         restarting = self.clusters if self.step.has_restart else []
 
         for cluster in restarting:

@@ -71,7 +71,9 @@ def ip(*commands: str) -> str:
 
 
 def connect_api() -> None:
-    ip('link set lo up', 'link add api up type bridge', f'address add {API_ADDRESS}/24 dev api')
+    # Without a hardware address of its own, a bridge changes it while nodes are added, and cuts off the earlier ones.
+    bridge = 'link add api up address 02:00:00:00:00:01 type bridge'
+    ip('link set lo up', bridge, f'address add {API_ADDRESS}/24 dev api')
 
 
 class Network:

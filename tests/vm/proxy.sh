@@ -7,5 +7,6 @@
 report() { :; }
 
 modprobe br_netfilter
-python3 judge package/usr/bin/kontiki /story/policies --seeds "${KONTIKI_TEST_SEEDS:-1..2}" --idle "${KONTIKI_TEST_IDLE:-1020}" \
+# The default seeds have the address of a node in a foreign status, one in each address family.
+python3 judge package/usr/bin/kontiki /story/policies --seeds "${KONTIKI_TEST_SEEDS:-6..7}" --idle "${KONTIKI_TEST_IDLE:-1020}" \
     ${KONTIKI_TEST_KUBE_PROXY:+--kube-proxy /story/kube-proxy}
