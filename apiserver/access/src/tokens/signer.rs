@@ -85,10 +85,20 @@ impl Signer {
 
     fn spawn(make: impl FnOnce() -> Result<Key, SignerError> + Send + 'static) -> Signer {
         let (sender, key) = watch::channel(None);
+        let (seeded, seeding) = std::sync::mpsc::sync_channel(1);
+        let generate = move || {
+            let _ = seeded.send(aws_lc_rs::rand::fill(&mut [0]));
+            sender.send_replace(Some(make().map(Arc::new)))
+        };
         std::thread::Builder::new()
             .name("token-key".to_owned())
-            .spawn(move || sender.send_replace(Some(make().map(Arc::new))))
+            .spawn(generate)
             .expect("a thread can be started");
+
+        // AWS-LC aborts the process if a thread draws its first random number during the exit, as after an error in a flag.
+        // If there are no random numbers, `make` reports that.
+        let _ = seeding.recv();
+
         Signer { key, rotated: Arc::default(), sightings: Sightings::default() }
     }
 
