@@ -192,7 +192,9 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<Slice> {
     let mut endpoints = Vec::new();
     // The API does not check the addresses of the type FQDN, so they could be loopback or link-local ones.
     let is_only_for_dns = labels.contains_key(HEADLESS_LABEL) || slice.address_type == "FQDN";
-    for port in slice.ports.iter().flatten().filter(|_| !is_only_for_dns) {
+    let ports = if is_only_for_dns { &[] } else { slice.ports.as_deref().unwrap_or_default() };
+
+    for port in ports {
         let (Some(protocol), Some(number)) = (protocol(port.protocol.as_deref()), port.port) else {
             continue;
         };

@@ -97,7 +97,11 @@ impl Openings {
 
     /// Lets pods reach the server on their own host directly. Many NAT devices do not send packets back to their sender.
     pub(super) fn shorten(&self, slice: &mut Slice) {
-        let Some((advertised, own)) = self.server.filter(|_| slice.service.is_of_api()) else { return };
+        if !slice.service.is_of_api() {
+            return;
+        }
+
+        let Some((advertised, own)) = self.server else { return };
         for endpoint in slice.endpoints.iter_mut().filter(|endpoint| endpoint.address.ip() == advertised) {
             endpoint.address.set_ip(own);
         }
