@@ -1,13 +1,16 @@
 #!/bin/sh
-# Entry point for developers. It only dispatches to the scripts in .ci.
+# Entry point for developers. It starts the program that does the work of each verb.
 set -eu
 cd "$(dirname "$0")"
+
 case "${1:-help}" in
-    up | down | test | bench | lint | package | tables)
-        verb=$1
-        shift
-        exec sh ".ci/$verb" "$@"
-        ;;
+    up) shift; exec sh examples/up "$@" ;;
+    down) shift; exec sh examples/down "$@" ;;
+    test) shift; exec sh .ci/test "$@" ;;
+    bench) shift; exec sh benches/run "$@" ;;
+    package) shift; exec sh packaging/build "$@" ;;
+    lint) shift; exec sh tests/lint "$@" ;;
+    tables) shift; exec python3 proto/k8s/generate/run "$@" ;;
     *)
         cat <<'USAGE'
 usage: ./x up            install missing packages, build, and start a one-node cluster with an example application

@@ -1,4 +1,4 @@
-# Describes the packages for nfpm. .ci/package fills in the variables, and may add to the last list.
+# Describes the packages for nfpm. packaging/build fills in the variables, and may add to the last list.
 name: kontiki
 version: ${VERSION}
 arch: ${ARCH}
