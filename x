@@ -3,10 +3,24 @@
 set -eu
 cd "$(dirname "$0")"
 
+# tests/runner/stages.py says what each stage runs.
+run_tests() {
+    . .ci/lib
+    have python3 || sh .ci/deps lint
+
+    use_go
+    export KONTIKI_CACHE="$cache"
+    export RUSTC_WORKSPACE_WRAPPER="$PWD/.ci/clippy"
+    # Programs in Go, such as kubectl and the compiler, spend a third of their short lives on collecting garbage.
+    export GOGC=800 GOMEMLIMIT=1GiB
+
+    exec python3 -B tests/runner "$@"
+}
+
 case "${1:-help}" in
     up) shift; exec sh examples/up "$@" ;;
     down) shift; exec sh examples/down "$@" ;;
-    test) shift; exec sh .ci/test "$@" ;;
+    test) shift; run_tests "$@" ;;
     bench) shift; exec sh benches/run "$@" ;;
     package) shift; exec sh packaging/build "$@" ;;
     lint) shift; exec sh tests/lint "$@" ;;

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import signal
 import subprocess
 import sys
 import threading
@@ -12,9 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from heartbeat import heartbeat, run_counting
+from job import Job
 from model import Choice, Part, Pattern, Stage, Tier, any_of
 from report import Result, read_junit, say
 from stages import OWNERS
+from steps import Context, StepError, run_steps
 
 TARGET = Path(os.environ.get('CARGO_TARGET_DIR', 'target'))
 CORES = len(os.sched_getaffinity(0))
@@ -95,41 +96,60 @@ class Commands:
     def __init__(self, logs: Path) -> None:
         self.logs = logs
         self.lock = threading.Lock()
-        self.running: dict[str, subprocess.Popen] = {}
+        self.running: dict[str, Job] = {}
         self.is_stopped = False
 
     def run_in_background(self, stage: Stage, part: Part) -> Result:
-        began, log = time.monotonic(), self.logs / f'{part.name}.log'
-        with self.lock, log.open('wb') as file:
-            if self.is_stopped:
-                return Result(stage.name, part.name, 0, part.name, 'not run')
-            # A new group lets `stop` reach all its processes. A new session would get its own share of the CPU.
-            command = ['nice', '-n', str(NICENESS[stage.tier]), 'sh', '.ci/parts', part.name]
-            process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, preexec_fn=os.setpgrp
-            )
-            self.running[part.name] = process
-        return result_of(stage.name, part, process.wait(), log, began)
+        began = time.monotonic()
+        log = self.logs / f'{part.name}.log'
+
+        with log.open('wb') as file:
+            job = Job(file, NICENESS[stage.tier])
+            with self.lock:
+                if self.is_stopped:
+                    return Result(stage.name, part.name, 0, part.name, 'not run')
+                self.running[part.name] = job
+
+            code = exit_code_of(part, job)
+            with self.lock:
+                del self.running[part.name]
+
+        return result_of(stage.name, part, code, log, began)
 
     def names(self) -> str:
         with self.lock:
-            return ', '.join(name for name, process in self.running.items() if process.returncode is None)
+            return ', '.join(self.running)
 
     def stop(self) -> None:
         with self.lock:
             self.is_stopped = True
-            for process in self.running.values():
-                if process.poll() is None:
-                    os.killpg(process.pid, signal.SIGINT)
+            for job in self.running.values():
+                job.stop()
 
 
 def run_part(part: Part, logs: Path) -> Result:
     """Runs a part alone, and shows its output."""
     say(f'== {part.name}: {part.shows}')
-    began, log = time.monotonic(), logs / f'{part.name}.log'
-    process = subprocess.Popen(['sh', '.ci/parts', part.name], stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-    subprocess.run(['tee', log], stdin=process.stdout, stdout=sys.stderr, check=True)
-    return result_of(part.name, part, process.wait(), log, began)
+    began = time.monotonic()
+    log = logs / f'{part.name}.log'
+
+    with subprocess.Popen(['tee', log], stdin=subprocess.PIPE, stdout=sys.stderr) as tee:
+        assert tee.stdin, 'opened as a pipe'
+        code = exit_code_of(part, Job(tee.stdin))
+
+    if tee.returncode:
+        raise subprocess.CalledProcessError(tee.returncode, tee.args)
+
+    return result_of(part.name, part, code, log, began)
+
+
+def exit_code_of(part: Part, job: Job) -> int:
+    try:
+        run_steps(part.steps, Context(job, str(TARGET), os.environ))
+    except StepError as error:
+        return error.code
+
+    return 0
 
 
 def result_of(row: str, part: Part, code: int, log: Path, began: float) -> Result:

@@ -5,6 +5,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
+from steps import Step
+
 
 class Tier(Enum):
     """The value is the profile of .config/nextest.toml."""
@@ -38,10 +40,11 @@ def patterns(*rows: str) -> tuple[Pattern, ...]:
 
 @dataclass(frozen=True)
 class Part:
-    """A command of .ci/parts."""
+    """What a stage runs besides its selection of tests. `./x test NAME` runs one part."""
 
     name: str
     shows: str
+    steps: Sequence[Step]
     # The tests that this part runs in its own way. The selections of the stages leave them out.
     takes: tuple[Pattern, ...] = ()
 

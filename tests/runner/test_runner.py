@@ -2,7 +2,6 @@
 
 import re
 import unittest
-from pathlib import Path
 
 import changed
 from changed import Crate
@@ -22,24 +21,27 @@ RELEASED = """lint unit simulator recorded kubectl manual command-line clients n
     storm planted lost mutate settle random machine swap beyond network rest"""
 
 
-def crate(name, folder, uses='', tests_use=''):
+def crate(name: str, folder: str, uses: str = '', tests_use: str = '') -> Crate:
     return Crate(name, folder, frozenset(uses.split()), frozenset(tests_use.split()))
 
 
 CRATES = [
-    crate('kontiki', '', 'nodeagent controllers'),
-    crate('cron', 'lib/cron/'),
-    crate('controllers', 'controllers/', 'cron'),
-    crate('nodeagent', 'nodeagent/', tests_use='skipped'),
-    crate('chaos', 'chaos/', 'controllers'),
-    crate('skipped', 'tests/skipped/'),
-    crate('tests', 'tests/', tests_use='skipped'),
+    crate('kontiki', folder='', uses='nodeagent controllers'),
+    crate('cron', folder='lib/cron/'),
+    crate('controllers', folder='controllers/', uses='cron'),
+    crate('nodeagent', folder='nodeagent/', tests_use='skipped'),
+    crate('chaos', folder='chaos/', uses='controllers'),
+    crate('skipped', folder='tests/skipped/'),
+    crate('tests', folder='tests/', tests_use='skipped'),
 ]
 
 
-def planned(words):
+def planned(words: str) -> list[str]:
     plan = plan_of(words.split())
-    return [one.stage.name + '?' * bool(one.only) for one in plan.short] + [f'+{part.name}' for _, part in plan.parts]
+
+    stages = [f'some tests of {one.stage.name}' if one.only else one.stage.name for one in plan.short]
+    parts = [f'the part {part.name}' for _, part in plan.parts]
+    return stages + parts
 
 
 class Stages(unittest.TestCase):
@@ -58,22 +60,28 @@ class Stages(unittest.TestCase):
     def test_no_pattern_has_two_owners(self):
         self.assertEqual(len(dict(OWNERS.rows)), len(OWNERS.rows))
 
-    def test_the_script_has_exactly_the_parts_of_the_table(self):
-        script = (Path(__file__).parent / '../../.ci/parts').read_text()
-        self.assertCountEqual(re.findall(r'(?m)^    ([\w-]+)\) ', script), PARTS)
+    def test_each_part_has_steps_and_its_own_name(self):
+        parts = [part for stage in STAGES for part in stage.parts()]
+
+        self.assertCountEqual([part.name for part in parts], PARTS)
+        for part in parts:
+            self.assertTrue(part.steps, part.name)
 
     def test_each_released_name_runs_something(self):
         for name in RELEASED.split():
             self.assertTrue(planned(name), name)
 
     def test_words_choose_stages_forms_and_tests(self):
-        """`?` marks a stage of which only some tests run, and `+` a part."""
         self.assertEqual(planned(''), FIRST)
         self.assertEqual(planned('') + planned('system'), [stage.name for stage in STAGES])
-        self.assertEqual(planned('full simulator'), ['simulator', '+more-seeds', '+control-plane'])
+        self.assertEqual(planned('full simulator'), ['simulator', 'the part more-seeds', 'the part control-plane'])
         self.assertEqual(len(planned('full')), sum(1 + len(stage.long) for stage in STAGES))
-        self.assertEqual(planned('servers joining::'), ['servers?'])
-        self.assertEqual(planned('starts storm'), ['servers?', 'outages?', '+long-chaos'])
+        self.assertEqual(planned('servers joining::'), ['some tests of servers'])
+        self.assertEqual(
+            planned('starts storm'),
+            ['some tests of servers', 'some tests of outages', 'the part long-chaos'],
+        )
+
         for wrong in ['nodez', 'full joining::', 'a_b)|all(']:
             self.assertRaises(UsageError, plan_of, wrong.split())
 
